@@ -34,45 +34,14 @@
 - because: They are frames around other messages, and have no words of their own by which a row could name them.
   texts: ['run `{}`', '` and `', '{text} with `{command}`', '{line}: see', 'see `{lookup}`', '{why}: see `weft status connections`']
 
-- because: '`weft join` says this only where systemd runs the service.'
-  test: join_sets_up_the_service_or_changes_nothing
-  texts:
-    - weft.service cannot be started
-    - remove the cause, and run the command again
-    - this host needs no new token
-    - but its service is not ready after
-    - and `systemctl stop weft` first
-    - run `systemctl start weft`; to join
-
-- because: It is about the sandbox of the systemd unit.
-  test: paths_outside_the_sandbox_are_refused_with_a_fix_that_works
-  texts: [systemctl edit weft]
-
-- because: The hosts of the table have neither Docker, Podman, Helm nor sudo.
-  texts:
-    - create or replace it with
-    - shows the ports that
-    - start the services of each host
-    - can use Weft after
-    - the weft daemon does not run, so
-    - if it is a template
-    - only root can read the secret
+- because: Neither the hosts of the table nor the Debian machines have sudo.
+  texts: [only root can read the secret]
 
 - because: The hosts share the machine's kernel, whose modules a test must not unload.
   texts: [modprobe br_netfilter, modprobe tun]
 
-- because: It needs the daemon or the data of an earlier release.
-  texts: [the daemon is too old to isolate, as with Weft 0.1.0, 'there, or upgrade Weft']
+- because: It needs the daemon of an earlier release, which the scripts of the table cannot build.
+  texts: [the daemon is too old to isolate, 'there, or upgrade Weft']
 
-- because: It needs a file with right checksums and wrong content, or a full log of statements.
-  texts: [with the former name on another node, has no more room for policies]
-
-- because: It needs a second fault, or a change, between two steps of one operation.
-  texts:
-    - releasing the addresses failed too
-    - no node took over this node's addresses
-    - or --join TOKEN with a token from
-    - 'this node does not lead to {to}'
-
-- because: Only `weft check` says it, which also asks the machine's container runtimes.
-  texts: [find its user with]
+- because: It needs a file with right checksums and wrong content.
+  texts: [with the former name on another node]

@@ -145,3 +145,12 @@
   command: weft merge h3
   follow: [{run: 1, shows: another ring}]
   then: weft merge h4
+
+# The gateway gives up its network just before the trace asks it.
+- text: this node does not lead to
+  provoke: |
+    pod a; on 1 'lan 1; machine 1; may_announce; await weft route add 192.168.1.0/24'; await reaches a 192.168.1.2
+    interpose "$(name 1).*/hop " 'on 1 weft route remove 192.168.1.0/24'
+  command: weft trace --socket relay.sock a 192.168.1.2 80
+  follow: [{says: there, host: 1, run: 1, shows: no node announces, do: weft route add 192.168.1.0/24}]
+  then: reaches a 192.168.1.2; weft trace a 192.168.1.2 80

@@ -146,3 +146,69 @@
   provoke: pod a; stop; rm -r data; enter 1
   follow: [{says: recreate them, do: unpod a; pod a; on 1 pod b}]
   then: reaches a $(address b)
+
+# The name of the interface is taken, and then the connection to the daemon breaks.
+- text: releasing the addresses failed too
+  provoke: new_netns a; inside a ip link add eth0 type bridge; interpose ^DELETE exit
+  command: WEFT_SOCKET=relay.sock pod a
+  follow: [{says: weft detach, do: status '.ipam.active == 1'}, {run: 1}]
+  then: status '.ipam.active == 0'
+
+- text: can use Weft after
+  slow: true
+  stage: bare
+  host: 1
+  provoke: boot_docker
+  command: weft check | grep -w docker
+  follow: [{run: 1, do: docker run --rm --network weft busybox ip address | grep 'inet 10\.'}]
+
+- text: can use Weft after
+  slow: true
+  stage: bare
+  host: 1
+  provoke: boot containers; booted load-images podman; weft join $(<join.token)
+  command: weft check | grep -w podman
+  follow: [{run: 1, do: podman run --rm --network weft busybox ip address | grep 'inet 10\.'}]
+
+- text: the weft daemon does not run, so
+  slow: true
+  stage: bare
+  host: 1
+  provoke: boot_docker; docker network create -d weft --ipam-driver weft weft; systemctl stop weft
+  command: docker run --rm --network weft busybox true
+  follow: [{run: 1, add: '|| true', shows: inactive, do: systemctl start weft}]
+
+- text: create or replace it with
+  slow: true
+  stage: bare
+  host: 1
+  provoke: |
+    boot_docker
+    booted tee compose.yaml <<<'{services: {web: {image: busybox, command: httpd -f, networks: [front]}},
+      networks: {front: {external: true}}}'
+  command: &compose booted sh -c 'weft compose >compose.override.yaml'
+  follow: [{run: 1, do: docker compose up -d}]
+  then: on 2 weft dns list | grep web
+
+- text: shows the ports that
+  slow: true
+  stage: bare
+  host: 1
+  provoke: |
+    boot_docker; booted tee compose.yaml <<<'services: {web: {image: busybox, command: httpd -fh /etc, ports: [80]}}'
+  command: *compose
+  follow:
+    - {says: gets on the host, do: docker compose up -d; await 'weft ps | grep :80/tcp'}
+    - {run: 1, do: 'grep -oP ''\d+(?=:80/tcp)'' <<<$OUTPUT >$LAB/port'}
+  then: on 3 curl -fsS --noproxy 10.99.0.1 http://10.99.0.1:$(<$LAB/port)/hostname
+
+- text: start the services of each host
+  slow: true
+  stage: bare
+  host: 1
+  provoke: |
+    boot_docker
+    booted tee compose.yaml <<<'services: {db: &any {image: busybox, command: httpd -f}, web: {<<: *any, depends_on: [db]}}'
+  command: *compose
+  follow: [{says: with `up --no-deps`, do: docker compose up --no-deps -d web}]
+  then: on 2 weft dns list | grep web; [[ $(docker compose ps --all --services) == web ]]

@@ -116,3 +116,25 @@
   command: signed member revoke h1
   follow: [{run: 1, shows: theirs}]
   then: signed policy delete default/theirs
+
+- text: if it is a template
+  slow: true
+  provoke: |
+    mkdir -p chart/templates; echo '{apiVersion: v2, name: shop, version: 1.0.0}' >chart/Chart.yaml
+    printf '%s\n' '{{- if .Release.IsInstall }}' "$(policy '{{ .Chart.Name }}')" '{{- end }}' >chart/templates/policy.yaml
+  command: signed policy apply -f chart/templates/policy.yaml
+  follow: [{run: 1, add: ./chart | signed policy apply -f -}]
+  then: weft policy get default/shop
+
+- text: has no more room for policies
+  slow: true
+  only: locked
+  provoke: |
+    large() { echo ---; policy "$1, annotations: {filler: $(printf x%030000d 0)}"; }
+    for batch in {1..100}; do
+      for number in {1..20}; do large p$batch-$number; done >large.yaml
+      signed policy apply -f large.yaml || break
+    done
+  command: signed policy apply -f large.yaml
+  follow: [{run: 1, fill: {NODE: h2}}]
+  then: weft policy apply -f large.yaml; weft wait
