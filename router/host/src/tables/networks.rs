@@ -119,6 +119,7 @@ pub(crate) fn networks(
     }
     if state.diverts() || !state.routes.is_empty() || state.sites.is_some() {
         table.rule(GUARD, format!("{to} return"));
+        ranges.iter().for_each(|range| sites::guard_replies(&mut table, range, state));
         table.rule(GUARD, format!("iifname != \"{bridge}\" return"));
     }
     if state.diverts() || !state.routes.is_empty() || state.marks_for_nodes() {

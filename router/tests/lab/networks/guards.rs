@@ -179,6 +179,38 @@ fn no_packet_leaves_unencrypted_while_routes_or_the_daemon_are_missing() {
 
 /// The kernel looks up the route of an IPv6 packet without a source address twice.
 #[test]
+fn replies_of_a_lan_stay_off_the_uplink_when_the_clients_network_is_withdrawn() {
+    let lab = Lab::pair("withdrawn", &[]);
+    let client = lab.lan(1, "client", &[["192.168.1.1/24", "192.168.1.50/24"]]);
+    let server = lab.lan(2, "server", &[["192.168.2.1/24", "192.168.2.50/24"]]);
+    for (host, device) in [(1, &client), (2, &server)] {
+        shell(device, &format!("ip route replace default via 192.168.{host}.1"));
+        lab.command(host, "expose");
+        lab.command(host, &format!("route add 192.168.{host}.0/24"));
+    }
+    lab.shell(2, "ip route replace default via 10.99.0.254; sysctl -qw net.ipv4.ip_forward=1");
+    lab.command(1, "wait");
+    let [at_client, uplink] = [&client, &lab.namespace(2)].map(|name| Capture::start(&lab, name));
+    let send = |from, to| shell(from, &format!("echo hello | socat -u - UDP:{to}"));
+    let reply = || send(&server, "192.168.2.1:4000,sp=5000");
+    await_text("192.168.2.50.5000", || {
+        send(&client, "192.168.2.50:5000,sp=4000");
+        // An earlier reply would be a flow of its own, and take the port.
+        lab.shell(2, "conntrack -L").contains("dport=5000").then(reply);
+        at_client.packets("src port 5000")
+    });
+    lab.command(1, "route remove 192.168.1.0/24");
+    lab.command(1, "wait");
+    // The host still forwards the LAN's other packets.
+    await_text("192.168.2.50", || {
+        reply();
+        send(&server, "192.168.1.50:99");
+        uplink.packets("port 99")
+    });
+    Promise::Encryption.check(|| assert_eq!(uplink.packets("port 5000"), ""));
+}
+
+#[test]
 fn hosts_own_ipv6_packets_stay_off_the_uplink_without_the_bridge() {
     let lab = Lab::pair("noleak6", &DUAL_STACK);
     let device = lab.lan(2, "device", &[["fd01::1/64", "fd01::50/64"]]);

@@ -34,6 +34,19 @@ pub(super) fn add_returns(table: &mut Builder, range: &IpNet, state: &NetworkSta
     table.rule(OWN_DIVERT, format!("{is_marked} {to_outside} {}", mark_inbound()));
 }
 
+/// Drops a LAN's replies to such flows if the sender's network is no longer announced. They would take the default route.
+pub(super) fn guard_replies(table: &mut Builder, range: &IpNet, state: &NetworkState) {
+    let Some(sites) = &state.sites else { return };
+    let ip = table.select(range);
+    let own = table.prefixes("own_sites", sites.own.iter().copied());
+    // The host may have routes of its own to these.
+    let nodes = state.nodes.iter().flat_map(|nodes| &nodes.others).copied().map(IpNet::from);
+    let networks = state.old.iter().flat_map(|old| &old.ranges).chain(&sites.others).copied();
+    let known = table.prefixes("known_senders", networks.chain(nodes));
+    let is_reply = format!("ct mark & 0xff == {DIVERTED_MARK:#x} ct direction reply");
+    table.rule(GUARD, format!("{is_reply} {ip} saddr {own} {ip} daddr != {known} counter drop"));
+}
+
 /// Sends the packets for other nodes' Pods from this host's networks, and the replies to the users of its exit, to the data plane.
 pub(super) fn avoid_kernel_paths(
     table: &mut Builder,
