@@ -115,6 +115,9 @@ impl Hosts {
                 Ok(())
             }
             Step::Remove(host) => {
+                // While the node seems to be alive, its nickname stands for a removed predecessor.
+                let status = self.lab.status(host).map_err(|why| (Fault::Command, why))?;
+                let name = status["router"]["name"].as_str().expect("a node has a name");
                 if self.mesh.bystanders == Some(host) {
                     self.uninstall(host, before)?;
                     self.renew(host, before.is_plugged(host));
@@ -124,7 +127,7 @@ impl Hosts {
                 std::fs::remove_dir_all(self.lab.host_dir(host).join("data")).expect("it exists");
                 // The command refuses a node that still seems to be alive.
                 self.await_that(|| {
-                    weft(1, format!("rmpeer h{host} {}", self.authority())).map_err(|(_, why)| why)
+                    weft(1, format!("rmpeer {name} {}", self.authority())).map_err(|(_, why)| why)
                 })
             }
             Step::Restart(host, end) => {
