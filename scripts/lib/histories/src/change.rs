@@ -1,6 +1,6 @@
 //! The promises that hold during a step.
 
-use crate::world::{EDGE, Host, lan_of};
+use crate::world::{EDGE, HUBS, Host, lan_of};
 use crate::{Damage, End, Fate, Flow, Limits, Model, Name, Sender, Source, Step, Target};
 
 /// A step with the states around it.
@@ -107,6 +107,15 @@ impl Change {
         before
             .intersection(&after)
             .filter_map(|id| self.after.pod(*id))
-            .any(|pod| !self.is_rebooted(pod.host))
+            .any(|pod| !self.is_rebooted(pod.host) && !self.loses_relay([host, pod.host]))
+    }
+
+    /// Returns whether a reboot parts two hosts, because it takes their last relay. Only the hubs listen on TCP.
+    fn loses_relay(&self, ends: [Host; 2]) -> bool {
+        let is_relayed = self.after.mesh.tcp_only
+            && ends[0] != ends[1]
+            && !ends.iter().any(|end| HUBS.contains(end));
+        is_relayed
+            && HUBS.into_iter().all(|hub| self.is_rebooted(hub) || !self.before.is_present(hub))
     }
 }
