@@ -34,7 +34,8 @@ pub(super) fn add_returns(table: &mut Builder, range: &IpNet, state: &NetworkSta
     table.rule(OWN_DIVERT, format!("{is_marked} {to_outside} {}", mark_inbound()));
 }
 
-/// Drops a LAN's replies to such flows if the sender's network is no longer announced. They would take the default route.
+/// Drops a LAN's replies to such flows that miss the mesh, because the sender's network is no longer announced, or
+/// a routing rule is gone.
 pub(super) fn guard_replies(table: &mut Builder, range: &IpNet, state: &NetworkState) {
     let Some(sites) = &state.sites else { return };
     let ip = table.select(range);
@@ -44,7 +45,10 @@ pub(super) fn guard_replies(table: &mut Builder, range: &IpNet, state: &NetworkS
     let networks = state.old.iter().flat_map(|old| &old.ranges).chain(&sites.others).copied();
     let known = table.prefixes("known_senders", networks.chain(nodes));
     let is_reply = format!("ct mark & 0xff == {DIVERTED_MARK:#x} ct direction reply");
-    table.rule(GUARD, format!("{is_reply} {ip} saddr {own} {ip} daddr != {known} counter drop"));
+    let routed = table.prefixes("routed", state.routes.keys().copied());
+    for sender in [routed, format!("!= {known}")] {
+        table.rule(GUARD, format!("{is_reply} {ip} saddr {own} {ip} daddr {sender} counter drop"));
+    }
 }
 
 /// Sends the packets for other nodes' Pods from this host's networks, and the replies to the users of its exit, to the data plane.
