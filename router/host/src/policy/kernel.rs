@@ -186,11 +186,18 @@ impl Kernel {
     /// Updates the tables for networks outside the mesh. They belong to the policies, because a Pod must not start before the
     /// rules of its exit.
     fn update_networks(&mut self, state: Arc<NetworkState>) -> Result<(), NftError> {
-        if self.networks.take().is_none_or(|known| known != state) {
+        let known = self.networks.take();
+        if known.as_ref() != Some(&state) {
             let Options { bridge, ranges, .. } = &self.options;
             let (routed, local) =
                 (networks(bridge, ranges, &state), local_networks(ranges, &state));
             self.replace(&NETWORKS, routed)?;
+            // The next table leads streams to the host that the bridge has tracked without a translation.
+            if known.is_some_and(|known| known.served != state.served) {
+                (self.networks, self.may_have_stale_flows) = (Some(state.clone()), true);
+                self.end_stale_flows();
+                self.networks = None;
+            }
             self.replace(&LOCAL_NETWORKS, local)?;
             self.may_have_stale_flows = true;
         }

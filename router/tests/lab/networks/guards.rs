@@ -179,7 +179,7 @@ fn no_packet_leaves_unencrypted_while_routes_or_the_daemon_are_missing() {
 
 /// The kernel looks up the route of an IPv6 packet without a source address twice.
 #[test]
-fn replies_of_a_lan_stay_off_the_uplink_when_the_clients_network_is_withdrawn() {
+fn replies_of_a_lan_stay_off_the_uplink_when_their_route_is_withdrawn() {
     let lab = Lab::pair("withdrawn", &[]);
     let client = lab.lan(1, "client", &[["192.168.1.1/24", "192.168.1.50/24"]]);
     let server = lab.lan(2, "server", &[["192.168.2.1/24", "192.168.2.50/24"]]);
@@ -199,6 +199,11 @@ fn replies_of_a_lan_stay_off_the_uplink_when_the_clients_network_is_withdrawn() 
         lab.shell(2, "conntrack -L").contains("dport=5000").then(reply);
         at_client.packets("src port 5000")
     });
+    let daemon = Pid::from_raw(lab.daemon(2).running().expect("it runs").cast_signed());
+    kill(daemon, Signal::SIGSTOP).expect("it runs");
+    lab.shell(2, "ip rule flush protocol 67");
+    reply();
+    kill(daemon, Signal::SIGCONT).expect("it runs");
     lab.command(1, "route remove 192.168.1.0/24");
     lab.command(1, "wait");
     // The host still forwards the LAN's other packets.
@@ -208,6 +213,25 @@ fn replies_of_a_lan_stay_off_the_uplink_when_the_clients_network_is_withdrawn() 
         uplink.packets("port 99")
     });
     Promise::Encryption.check(|| assert_eq!(uplink.packets("port 5000"), ""));
+}
+
+#[test]
+fn stream_of_a_gateways_pod_is_masqueraded_from_the_return_of_its_lan() {
+    let lab = Lab::single("replug", &[]);
+    let device = lab.lan(1, "device", &[["192.168.2.1/24", "192.168.2.50/24"]]);
+    let (address, capture) = (lab.pod(1, "a"), Capture::start(&lab, &device));
+    lab.command(1, "route add 192.168.2.0/24");
+    let link = lab.shell(1, "ip -o address show to 192.168.2.1 | cut -d' ' -f2");
+    lab.shell(1, &format!("ip link set {} down", link.trim()));
+    lab.await_routes(1, &["down"]);
+    lab.command(1, "wait");
+    let stream =
+        ["socat", "-u", "SYSTEM:while echo; do sleep 0.001; done", "UDP-SENDTO:192.168.2.50:5000"];
+    let _stream = lab.podspawn(1, "a", &stream);
+    await_text("dport=5000", || lab.shell(1, "conntrack -L"));
+    lab.shell(1, &format!("ip link set {} up", link.trim()));
+    await_text("IP 192.168.2.1.", || capture.packets("udp port 5000"));
+    assert_eq!(capture.packets(&format!("src {address}")), "");
 }
 
 #[test]
