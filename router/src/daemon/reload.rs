@@ -58,6 +58,11 @@ impl Reloader {
         *self.difference() = Some(self.refusal(error));
     }
 
+    /// Does the same with a reason that would not prevent a start.
+    pub(super) fn note_obstacle(&mut self, why: &str) {
+        *self.difference() = Some(format!("the last reload was refused: {why}").into());
+    }
+
     fn difference(&mut self) -> &mut Option<Diagnosis> {
         let file = self.running.values.file.metadata().ok();
         let version = file.map(|file| (file.ino(), file.size(), file.ctime(), file.ctime_nsec()));

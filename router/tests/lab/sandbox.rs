@@ -92,9 +92,11 @@ fn unit_reloads_good_settings_survives_bad_ones_and_keeps_the_error_of_a_start()
         cp /etc/weft/weft.toml /root/bad
         says 1 'ReadWritePaths=/srv/weft' weft check --config /root/bad
         says 0 'can restart' weft check --config /root/good
+        rejected 'data-dir = "/var/lib/weft/other"' 'would lose its identity'
         # Only a write finds this fault, so the node stops, and returns to its previous settings.
-        mkdir -p /var/lib/weft/other/lock
-        rejected 'data-dir = "/var/lib/weft/other"' 'cannot open /var/lib/weft/other/lock'
+        ln -s nowhere /run/weft/dangling
+        rejected 'socket = "/run/weft/dangling/weft.sock"' /run/weft/dangling
+        await logged 'returning to the previous settings'
 
         with 'nickname = "renamed"' 'socket = "/run/weft/other.sock"'
         systemctl reload weft

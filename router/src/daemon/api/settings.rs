@@ -54,6 +54,7 @@ pub(super) async fn reload(State(commands): State<CommandSender>) -> ApiResult<R
         });
         caller.send(launch.and_then(|launch| {
             if let Some(why) = obstacle(node, &running, &launch) {
+                node.reloader.iter_mut().for_each(|reloader| reloader.note_obstacle(why));
                 return Err(conflict(why));
             }
             info!("reloading the settings");
@@ -90,7 +91,7 @@ fn obstacle(
         )
     } else if uses_secret && secrets.as_ref().is_some_and(is_foreign) {
         Some(
-            "the secret is not that of the connected nodes: copy theirs to this host, or restart weft if they get the new one too",
+            "the secret is not that of the connected nodes: copy theirs here and reload again, or restart weft if they get the new one too",
         )
     } else {
         None
