@@ -191,13 +191,14 @@ impl Kernel {
             let Options { bridge, ranges, .. } = &self.options;
             let (routed, local) =
                 (networks(bridge, ranges, &state), local_networks(ranges, &state));
-            self.replace(&NETWORKS, routed)?;
-            // The next table leads streams to the host that the bridge has tracked without a translation.
-            if known.is_some_and(|known| known.served != state.served) {
+            // The new rules would let streams into a LAN that were tracked without a translation while it was down.
+            if known.is_some_and(|known| known.gateway_to != state.gateway_to) {
+                let former = self.former.clone();
                 (self.networks, self.may_have_stale_flows) = (Some(state.clone()), true);
                 self.end_stale_flows();
-                self.networks = None;
+                (self.networks, self.former) = (None, former);
             }
+            self.replace(&NETWORKS, routed)?;
             self.replace(&LOCAL_NETWORKS, local)?;
             self.may_have_stale_flows = true;
         }

@@ -24,7 +24,7 @@ use crate::tables::{ALIASES, aliases_in, port_maps, protocol};
 
 /// The translations that were in force since the last check. A flow with any other translation may have got it from other
 /// software.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Former {
     aliases: Vec<IpNet>,
     host: HostState,
