@@ -78,7 +78,7 @@ impl Mesh {
     pub(crate) fn health_of(&self, node: PeerName) -> Option<NodeHealth> {
         let is_current = node == self.settings.name || self.is_in_mesh(node);
         let recorded = self.node.recorded_boot_id(node);
-        let has_restarted = self.link_to(node).is_some_and(|link| Some(link.boot_id) != recorded);
+        let has_restarted = self.link_to(node).is_some_and(|link| Some(link.boot_id) > recorded);
         let condition = self.node.condition(node).filter(|_| is_current && !has_restarted)?;
         Some(NodeHealth { ready: condition.ready, problems: condition.codes })
     }
