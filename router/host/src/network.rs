@@ -117,6 +117,7 @@ pub async fn watch_network(
                     if reports.send(known.clone()).await.is_err() {
                         return;
                     }
+                    // The queue is empty when the report has been taken.
                     drop(reports.reserve_many(reports.max_capacity()).await);
                     callers.clear();
                 }

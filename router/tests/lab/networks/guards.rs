@@ -177,7 +177,6 @@ fn no_packet_leaves_unencrypted_while_routes_or_the_daemon_are_missing() {
     assert!(!rest.contains("678") && !rest.contains("weft"), "{rest}");
 }
 
-/// The kernel looks up the route of an IPv6 packet without a source address twice.
 #[test]
 fn replies_of_a_lan_stay_off_the_uplink_when_their_route_is_withdrawn() {
     let lab = Lab::pair("withdrawn", &[]);
@@ -234,6 +233,7 @@ fn stream_of_a_gateways_pod_is_masqueraded_from_the_return_of_its_lan() {
     assert_eq!(capture.packets(&format!("src {address}")), "");
 }
 
+/// The kernel looks up the route of an IPv6 packet without a source address twice.
 #[test]
 fn hosts_own_ipv6_packets_stay_off_the_uplink_without_the_bridge() {
     let lab = Lab::pair("noleak6", &DUAL_STACK);

@@ -34,8 +34,8 @@ pub(super) fn add_returns(table: &mut Builder, range: &IpNet, state: &NetworkSta
     table.rule(OWN_DIVERT, format!("{is_marked} {to_outside} {}", mark_inbound()));
 }
 
-/// Drops a LAN's replies to such flows that miss the mesh, because the sender's network is no longer announced, or
-/// a routing rule is gone.
+/// Keeps a LAN's replies to the flows that [`add_returns`] marks off the uplink. They would take it if the sender's
+/// network is no longer announced, or a routing rule is gone.
 pub(super) fn guard_replies(table: &mut Builder, range: &IpNet, state: &NetworkState) {
     let Some(sites) = &state.sites else { return };
     let ip = table.select(range);
