@@ -49,33 +49,44 @@ impl Reloader {
     }
 
     /// Returns a warning if the file is not in force. Reads it only after a change.
-    pub(super) fn problem(&mut self) -> Option<Problem> {
-        self.difference().as_ref().map(|diagnosis| Code::SettingsChanged.with(diagnosis.clone()))
+    pub(super) fn problem(&mut self, is_locked: bool) -> Option<Problem> {
+        self.difference(is_locked).map(|diagnosis| Code::SettingsChanged.with(diagnosis.clone()))
     }
 
     /// Puts the error of a reload into that warning, until the file changes again or a reload succeeds.
     pub(super) fn note_refusal(&mut self, error: &str) {
-        *self.difference() = Some(self.refusal(error));
+        self.compared = Some((self.version(), Some(self.refusal(error))));
     }
 
     /// Does the same with a reason that would not prevent a start.
     pub(super) fn note_obstacle(&mut self, why: &str) {
-        *self.difference() = Some(format!("the last reload was refused: {why}").into());
+        let refusal = format!("the last reload was refused: {why}").into();
+        self.compared = Some((self.version(), Some(refusal)));
     }
 
-    fn difference(&mut self) -> &mut Option<Diagnosis> {
-        let file = self.running.values.file.metadata().ok();
-        let version = file.map(|file| (file.ino(), file.size(), file.ctime(), file.ctime_nsec()));
+    fn version(&self) -> Version {
+        let file = self.running.values.file.metadata().ok()?;
+        Some((file.ino(), file.size(), file.ctime(), file.ctime_nsec()))
+    }
+
+    fn difference(&mut self, is_locked: bool) -> Option<&Diagnosis> {
+        let version = self.version();
         if self.compared.as_ref().is_none_or(|(compared, _)| *compared != version) {
-            self.compared = Some((version, self.compare()));
+            self.compared = Some((version, self.compare(is_locked)));
         }
-        &mut self.compared.get_or_insert_default().1
+        self.compared.as_ref()?.1.as_ref()
     }
 
-    fn compare(&self) -> Option<Diagnosis> {
+    fn compare(&self, is_locked: bool) -> Option<Diagnosis> {
         let running = &self.running.values;
         let keys = match self.sources.settings() {
-            Ok(config) => running.differences(&config.values),
+            Ok(config) => {
+                // Locking a mesh ends with the deletion of the secret, which has no effect any more.
+                let is_retired = is_locked && config.secret_file.is_none();
+                let mut keys = running.differences(&config.values);
+                keys.retain(|key| !is_retired || *key != "secret-file");
+                keys
+            }
             Err(problems) => return Some(self.refusal(&problems.to_string())),
         };
         let cause = format!(

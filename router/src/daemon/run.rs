@@ -25,7 +25,7 @@ use super::error::LaunchError;
 use super::links::{Ending, LinkEvent, NewLink};
 use super::permits::Standing;
 use super::proof::Proof;
-use super::reload::{Launch, Reloader};
+use super::reload::Launch;
 use super::signals::Stops;
 use super::store::{SavedUpTo, Store, WriteRequest, WriteResult};
 use super::traffic::{self, CounterSources};
@@ -273,7 +273,9 @@ impl Running {
         self.take_group_reports();
         let now = self.parts.clock.now();
         let of_docker = self.parts.docker_backlog.problems();
-        let of_settings = self.parts.reloader.as_mut().and_then(Reloader::problem);
+        let is_locked = self.parts.engine.gossip().trust().is_locked();
+        let of_settings =
+            self.parts.reloader.as_mut().and_then(|reloader| reloader.problem(is_locked));
         self.proof.check(&self.parts, now);
         let Components { engine, links, dns, dataplane, host, history, arrivals, .. } =
             &mut self.parts;

@@ -247,3 +247,10 @@
   command: cat log
   follow: [{says: to keep it, run: 2}]
   then: rm log; restart; status '.policy.exposed_to | length > 0'; cat log
+
+# The lock has deleted secret-file too, which is no difference.
+- code: settings-changed
+  text: running settings (conn-limit)
+  only: locked
+  provoke: configure conn-limit=8
+  follow: [{run: 1}]
