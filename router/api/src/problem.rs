@@ -130,6 +130,8 @@ codes! {
     HostRepaired = "host-repaired",
     /// An interface, address or sysctl is not as it should be.
     HostDamaged = "host-damaged",
+    /// The kernel lacks or forbids something that a feature in use needs.
+    HostLimited = "host-limited",
     /// Packets between Pods do not pass this host.
     PodsBlocked = "pods-blocked",
     /// The host's firewall drops the DNS queries of Pods.

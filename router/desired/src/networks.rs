@@ -25,12 +25,16 @@ pub struct NetworkState {
     pub served: Vec<(IpNet, Mac)>,
     /// The networks from which other hosts let connections into the mesh. Replies go back through the mesh.
     pub returns: Vec<IpNet>,
+    /// The sources on the host's other bridges that follow [`Self::routes`].
+    pub guests: Vec<IpNet>,
     /// Whether the mesh has any exit.
     pub has_exits: bool,
     /// The addresses of this node's Pods that take an exit on another node.
     pub exit_elsewhere: BTreeSet<IpAddr>,
     /// The addresses of this node's Pods whose exit is this node.
     pub local_exit_users: BTreeSet<IpAddr>,
+    /// The further prefixes of this node's Pods that take an exit, each with the address of its Pod.
+    pub exit_prefixes: BTreeMap<IpNet, IpAddr>,
     /// The addresses of other nodes' Pods that may use this node as their exit.
     pub remote_exit_users: BTreeSet<IpAddr>,
     /// The destinations that are not the Internet, if this host is an exit or any Pod takes one here. The prefixes do not overlap.
@@ -136,12 +140,15 @@ impl NetworkState {
 
     /// Returns whether rules may divert packets to the data plane, whatever their destination is.
     pub fn diverts(&self) -> bool {
-        self.has_exits || self.detours.is_some() || self.marks_inbound()
+        self.has_exits
+            || self.detours.is_some()
+            || self.avoids_kernel_paths
+            || self.answers_outside()
     }
 
-    /// Returns whether that also applies to packets that do not come from the bridge.
-    pub fn marks_inbound(&self) -> bool {
-        self.avoids_kernel_paths || self.answers_outside()
+    /// Returns whether rules may lead packets along [`Self::routes`], whatever their source is.
+    pub fn marks_for_routes(&self) -> bool {
+        !self.guests.is_empty() || !self.exit_prefixes.is_empty()
     }
 
     /// Returns whether the host's own replies to machines outside the mesh could miss their way back through it.
@@ -157,6 +164,11 @@ impl NetworkState {
                 .exit_extras
                 .iter()
                 .any(|(pods, prefixes)| pods.contains(&source) && is_in(prefixes))
+    }
+
+    /// Returns the address of the Pod with an exit that has this further address.
+    pub fn exit_user_of(&self, address: IpAddr) -> Option<IpAddr> {
+        self.exit_prefixes.iter().find(|(prefix, _)| prefix.contains(&address)).map(|(_, pod)| *pod)
     }
 
     /// Returns whether a new flow of a Pod takes one of the [`Detours`]. `destination` may be an alias.

@@ -76,6 +76,8 @@ pub struct DesiredHost {
     has_new_sysctls: bool,
     /// Whether the bridge has lacked the options for connection tracking, and its flows have not been adapted since.
     was_unfiltered: bool,
+    /// Whether the host's rules wait for the policies. Those of an earlier daemon may not confine forwarding.
+    awaits_tables: bool,
     networks: NetworkRoutes,
     /// The error of the last update of these routes, if it failed.
     networks_failure: Option<Diagnosis>,
@@ -116,6 +118,7 @@ impl DesiredHost {
             switches: forwarding::switches(),
             has_new_sysctls: false,
             was_unfiltered: false,
+            awaits_tables: false,
             networks: NetworkRoutes::default(),
             networks_failure: None,
             ports: Ports::default(),
@@ -228,9 +231,14 @@ impl DesiredHost {
             || self.kernel_paths.as_ref().is_some_and(KernelPaths::is_stale)
     }
 
+    /// Returns whether forwarding is off only because the tables of an earlier daemon were still in force.
+    pub(crate) fn awaits_forwarding(&self) -> bool {
+        self.awaits_tables && self.forwarding.is_lacking()
+    }
+
     /// Runs a round. Returns the events for the engine.
     pub(crate) async fn reconcile(&mut self, tables: &OptionalTables) -> Vec<HostEvent> {
-        let mut events = Vec::new();
+        let (mut events, was_unsettled) = (Vec::new(), self.is_unsettled());
         // This comes first, because the addresses of these Pods belong to others.
         if let Some((token, ports)) = self.disconnect.take() {
             let result = self.bridge.disconnect_all(&ports).await.map_err(|it| it.to_string());
@@ -240,12 +248,14 @@ impl DesiredHost {
         if std::mem::take(&mut self.has_new_sysctls) {
             self.is_stale |= Forwarding::read(&self.addresses) != self.forwarding;
         }
-        if self.is_stale || self.networks_failure.is_some() {
+        if self.is_stale || self.awaits_tables || self.networks_failure.is_some() {
             let result = self.reconcile_host(tables).await.map_err(|error| error.diagnosis());
             // Pods reach each other without these routes, so the node stays ready.
             let has_address = self.host.as_ref().is_none_or(|host| !host.addresses.is_empty());
             let ranges = if has_address { &self.ranges[..] } else { &[] };
-            let routed = self.networks.reconcile(&self.bridge, ranges, self.is_strict).await;
+            let keeps_old = self.awaits_tables || self.host.is_none();
+            let routed =
+                self.networks.reconcile(&self.bridge, ranges, self.is_strict, keeps_old).await;
             if matches!(routed, Ok(true)) {
                 // This fails only when the daemon stops.
                 let _ = tables.end_rerouted_flows().await;
@@ -260,9 +270,13 @@ impl DesiredHost {
         }
         let ports = self.ports.reconcile(&self.bridge, &mut self.repairs).await;
         let news = self.ports.take_news();
+        let new_ports = news.iter().map(|(name, _)| name.clone()).collect();
         events.extend((!news.is_empty()).then_some(HostEvent::Ports(news)));
         if let Some(paths) = &mut self.kernel_paths {
             events.extend(paths.reconcile(&self.bridge, tables, &mut self.repairs).await);
+        }
+        if was_unsettled {
+            tables.note_interfaces(new_ports);
         }
         let damaged = Code::HostDamaged.each(ports.err().map(|error| error.diagnosis()));
         let repaired = self.repairs.end_round().filter(|_| self.failure.is_none());
@@ -312,12 +326,14 @@ impl DesiredHost {
         for range in ranges.iter() {
             guard_range(bridge, *range, !host.addresses.is_empty()).await?;
         }
-        if translated.is_ok() {
+        self.awaits_tables = translated == Ok(false);
+        if translated == Ok(true) {
             self.forwarding.enable(bridge.name(), repairs)?;
             forwarding::note(&host.addresses, repairs);
         }
         announce(bridge, ranges, if host.is_exposed { &host.addresses } else { &[] }).await;
         Ok(translated
+            .map(drop)
             .map_err(|error| error.context("cannot masquerade traffic that leaves the mesh"))?)
     }
 }

@@ -15,6 +15,7 @@ use crate::firewall::Firewall;
 use crate::netfilter::compare;
 use crate::netfilter::netlink::Netfilter;
 use crate::netfilter::transaction::{self, NftError};
+use crate::policy::Abilities;
 use crate::tables::{masquerade, vxlan};
 
 /// Returns the warnings about the host's own firewall that a daemon would probably have. There are none if a
@@ -35,12 +36,12 @@ pub fn has_policies() -> bool {
     has_rules(&nft::POLICIES) && has_rules(&nft::PORTS)
 }
 
-/// Returns whether the table for networks and exits is in the kernel.
+/// Returns whether the tables for networks and exits are in the kernel.
 pub fn has_translations() -> bool {
-    has_rules(&NETWORKS)
+    has_rules(&NETWORKS) && has_rules(&NAT)
 }
 
-fn has_rules(table: &TableId) -> bool {
+pub(crate) fn has_rules(table: &TableId) -> bool {
     let mut found = false;
     crate::netfilter::objects::rules(&mut Netfilter::default(), table, |_, _| found = true).is_ok()
         && found
@@ -54,9 +55,11 @@ fn has_rules(table: &TableId) -> bool {
 pub fn try_tables(bridge: &str, ranges: &[IpNet]) -> Result<String, NftError> {
     let policies = Ruleset::compile(&Cluster::default(), bridge, |_| false);
     let policies = policies.with_gateway(bridge, ranges, &Gateway::default(), &BTreeSet::new());
+    let (ports, abilities) = (nft::ports(&BTreeMap::new()), Abilities::probe().unwrap_or_default());
+    let ports = if abilities.rewrites { ports } else { nft::without_rewrites(ports) };
     let tables = [
         policies.transaction_from(None).to_string(),
-        nft::ports(&BTreeMap::new()).transaction_from(None).to_string(),
+        ports.transaction_from(None).to_string(),
         masquerade(bridge, ranges, Some(&[]), true).transaction_from(None).to_string(),
         vxlan(bridge, 0, &[], &[], &[], None).transaction_from(None).to_string(),
     ];

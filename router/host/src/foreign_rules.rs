@@ -56,6 +56,18 @@ pub(crate) async fn contenders(
     Ok(rules)
 }
 
+/// Returns the priorities of all rules of other software in the family of a range.
+pub(crate) fn priorities(all: &[RuleMessage], range: IpNet) -> BTreeSet<u32> {
+    let family = weft_wiring::messages::family_of(range.addr());
+    let foreign = all.iter().filter(|rule| !is_own(rule) && rule.header.family == family);
+    let priorities =
+        foreign.flat_map(|rule| &rule.attributes).filter_map(|attribute| match attribute {
+            RuleAttribute::Priority(priority) => Some(*priority),
+            _ => None,
+        });
+    priorities.collect()
+}
+
 /// A rule of other software.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ForeignRule {
@@ -146,7 +158,13 @@ pub(crate) struct Placement {
 }
 
 /// Puts Weft's rules before those that would take its packets only because they take many more, as those of a VPN do.
-pub(crate) fn place(rules: &[ForeignRule], range: IpNet, state: &NetworkState) -> Placement {
+/// They avoid the priorities in `taken`, because their jumps would skip those rules.
+pub(crate) fn place(
+    rules: &[ForeignRule],
+    taken: &BTreeSet<u32>,
+    range: IpNet,
+    state: &NetworkState,
+) -> Placement {
     let of_family = || {
         rules.iter().filter(|it| it.is_ipv4 == range.addr().is_ipv4() && it.priority < MAIN_RULE)
     };
@@ -172,6 +190,8 @@ pub(crate) fn place(rules: &[ForeignRule], range: IpNet, state: &NetworkState) -
         .iter()
         .map(|it| (it.priority / RULE_SPAN - 1) * RULE_SPAN)
         .fold(FIRST_RULE, u32::min);
+    let is_free = |first: &u32| taken.range(*first..first + RULE_SPAN).next().is_none();
+    let first = (lowest..=first).rev().step_by(RULE_SPAN as usize).find(is_free).unwrap_or(first);
     let has_routes = state.diverts() || !state.routes.is_empty();
     let conflict = others.iter().find(|it| {
         let is_main = it.table == MAIN_TABLE && (!has_routes || it.suppresses && it.to.is_none());
@@ -227,6 +247,7 @@ mod tests {
             (vec![rule(0, LOCAL_TABLE, ""), rule(MAIN_RULE, MAIN_TABLE, "")], (6780, false, false)),
             (vec![rule(20_000, 52, "")], (6780, true, false)),
             (vec![rule(6779, 52, ""), rule(6778, MAIN_TABLE, "")], (6756, true, false)),
+            (vec![rule(6783, 52, "172.16.0.0/12")], (6768, false, false)),
             (vec![rule(5270, 52, "")], (5256, true, false)),
             (vec![rule(100, 52, "10.0.0.0/8")], (84, true, false)),
             (vec![rule(100, 52, "172.16.0.0/12")], (6780, false, false)),
@@ -239,7 +260,8 @@ mod tests {
             (vec![rule(100, LOCAL_TABLE, ""), rule(110, 52, "")], (6780, false, true)),
             (vec![ForeignRule { is_ipv4: false, ..rule(5, 52, "") }], (6780, false, false)),
         ] {
-            let found = place(&rules, "10.32.0.0/12".parse().unwrap(), &state);
+            let taken = rules.iter().map(|rule| rule.priority).collect();
+            let found = place(&rules, &taken, "10.32.0.0/12".parse().unwrap(), &state);
             assert_eq!(
                 (found.first, found.is_contested, found.conflict.is_some()),
                 expected,

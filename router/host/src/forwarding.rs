@@ -103,6 +103,10 @@ impl Forwarding {
         state
     }
 
+    pub(crate) fn is_lacking(&self) -> bool {
+        self.lacks_ipv6 || !self.lacking.is_empty()
+    }
+
     /// Enables what is lacking. The rules that confine it to [`Self::routers`] and to the bridge must be in force.
     pub(crate) fn enable(&mut self, bridge: &str, repairs: &mut Repairs) -> Result<(), HostError> {
         // Other interfaces may be new.

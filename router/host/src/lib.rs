@@ -19,6 +19,7 @@
 //! | `networks` | the routes to announced networks and to exits |
 //! | `evidence` | finds out whether this gateway or exit reaches its networks |
 //! | [`policy`] | puts all nftables tables into the kernel, and keeps them there |
+//! | `latches`, `tc` | the filters that keep isolated Pods closed without these tables; their messages |
 //! | `netfilter` | the messages of nftables and of connection tracking |
 //! | `firewall` | the host's own firewall; tests with real packets whether those of Pods pass it |
 //! | [`trace`] | follows a real packet through the kernel |
@@ -42,6 +43,7 @@ mod foreign_rules;
 mod forwarding;
 mod interface;
 mod kernel_paths;
+mod latches;
 mod neighbour_table;
 mod netfilter;
 mod network;
@@ -57,6 +59,7 @@ mod routing;
 pub mod sandbox;
 mod sysctl;
 mod tables;
+mod tc;
 pub mod trace;
 mod uninstall;
 

@@ -162,7 +162,7 @@ async fn run(
                 let delay = match request {
                     // Nothing waits for ports, and a new Pod's port does not exist yet.
                     HostRequest::Ports(_) | HostRequest::Check => DEBOUNCE,
-                    HostRequest::Confirm(_) => TICK,
+                    HostRequest::Confirm(_) if !desired.awaits_forwarding() => TICK,
                     _ => Duration::ZERO,
                 };
                 round_at = round_at.min(Instant::now() + delay);
@@ -198,6 +198,6 @@ async fn run(
             // The event loop is gone only when the daemon stops.
             let _ = events.send(event).await;
         }
-        round_at = Instant::now() + TICK;
+        round_at = Instant::now() + if desired.awaits_forwarding() { DEBOUNCE } else { TICK };
     }
 }

@@ -3,6 +3,7 @@
 //! A router may have a million routes, and change thousands in a second. So they are listed only at the start, and when a
 //! change can concern the ranges.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ipnet::IpNet;
@@ -16,6 +17,8 @@ use weft_desired::host::HostEvent;
 
 use crate::changes::Notifications;
 use crate::desired::HostRequest;
+use crate::dump::table_of;
+use crate::networks::is_candidate;
 use crate::routes::{is_announcement, is_default, overlapped_range};
 use crate::{HostError, connect, overlapping_route};
 
@@ -48,6 +51,8 @@ pub(crate) fn watch_routes(
     tokio::spawn(async move {
         let (mut reported, mut listed) = (None, Instant::now());
         let mut due = Some(listed);
+        // Weft leaves a table at the first route of other software.
+        let mut taken = BTreeSet::new();
         loop {
             let pause = tokio::select! {
                 notification = notifications.next() => match notification {
@@ -62,7 +67,9 @@ pub(crate) fn watch_routes(
                     }
                     Some(Message::NewRoute(route) | Message::DelRoute(route)) => {
                         // It decides whether a rule for its table matters.
-                        if is_default(&route) && route.header.table != RouteHeader::RT_TABLE_MAIN {
+                        let is_uplink = is_default(&route) && route.header.table != RouteHeader::RT_TABLE_MAIN;
+                        let table = table_of(&route);
+                        if is_uplink || is_candidate(table) && !is_announcement(&route) && taken.insert(table) {
                             let _ = requests.send(HostRequest::Check);
                         }
                         overlapped_range(&route, &ranges).map(|_| PAUSE)

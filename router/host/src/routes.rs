@@ -6,10 +6,9 @@ use ipnet::IpNet;
 use netlink_packet_route::route::{RouteHeader, RouteMessage, RouteProtocol, RouteType};
 use rtnetlink::Handle;
 use weft_api::diagnosis::{Diagnosis, Fix};
-use weft_layout::rules::{
-    DIVERTED_TABLE, EXIT_TABLE, NETWORKS_TABLE, OWN_ROUTES_TABLE, ROUTES_TABLE,
-};
-use weft_wiring::messages::{destination, device, mtu_of, name_of};
+use weft_layout::ROUTER;
+use weft_layout::rules::{OWN_ROUTES_TABLE, ROUTES_TABLE};
+use weft_wiring::messages::{destination, device, gateway, mtu_of, name_of};
 
 use super::{HostError, dump, link, link_at, links};
 
@@ -132,10 +131,11 @@ fn discards(route: &RouteMessage) -> bool {
         && !is_announcement(route)
 }
 
-/// Returns whether a route is in one of Weft's own tables, or is one of its guards.
+/// Returns whether a route is one of Weft's own, also of an earlier release.
 pub(crate) fn is_announcement(route: &RouteMessage) -> bool {
-    [ROUTES_TABLE, OWN_ROUTES_TABLE, NETWORKS_TABLE, DIVERTED_TABLE, EXIT_TABLE]
-        .contains(&route.header.table)
+    let is_for_daemons = [ROUTES_TABLE, OWN_ROUTES_TABLE].contains(&route.header.table)
+        && route.header.protocol == RouteProtocol::Static;
+    gateway(route).map_or(is_for_daemons, |via| ROUTER.contains(&via))
         || route.header.protocol == crate::networks::PROTOCOL.into()
 }
 

@@ -15,7 +15,7 @@ use nix::net::if_::{if_indextoname, if_nametoindex};
 use rtnetlink::RouteMessageBuilder;
 use rtnetlink::packet_core::{NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use weft_desired::network::{Egress, HostNetwork, RouteLookup, RoutedTo};
-use weft_layout::rules::DIVERTED_MARK;
+use weft_layout::marks::Way;
 use weft_wiring::messages::{LOOPBACK, device, gateway, preferred_source};
 
 use crate::HostError;
@@ -82,7 +82,7 @@ impl Routing {
         let mut attributes =
             Vec::from_iter(lookup.from.map(|it| RouteAttribute::Source(it.into())));
         attributes.extend(bridge.filter(|_| lookup.is_forwarded).map(RouteAttribute::Iif));
-        attributes.extend(lookup.is_diverted.then_some(RouteAttribute::Mark(DIVERTED_MARK)));
+        attributes.extend(lookup.is_diverted.then_some(RouteAttribute::Mark(Way::Diverted as u32)));
         // Only the first answer has the chosen next hop, and only the second has the matching prefix.
         let answers = [RouteFlags::empty(), RouteFlags::FibMatch]
             .map(|flags| get_route(&self.socket, to, flags, &attributes));

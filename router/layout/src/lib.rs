@@ -4,6 +4,7 @@
 //! any state. The crate is pure.
 
 mod mac;
+pub mod marks;
 pub mod rules;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

@@ -273,6 +273,7 @@ async fn start_host(
         ranges: config.ipalloc_range.clone(),
         cut: config.policy_established == PolicyEstablished::Cut,
         is_all_encrypted: config.trusted_subnets.is_empty() && !weft_host::has_kernel_ports(),
+        serves_dns: config.served_domain().is_some(),
     };
     let test_port = TestPort {
         tap,

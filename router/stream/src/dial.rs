@@ -283,7 +283,7 @@ async fn attempt(address: SocketAddr) -> Result<(TcpStream, SocketAddr), Diagnos
 async fn connect_to(address: SocketAddr) -> io::Result<TcpStream> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     // Only root may set the mark, and only a daemon needs it.
-    let _ = SockRef::from(&socket).set_mark(weft_layout::rules::DIVERTED_MARK);
+    let _ = SockRef::from(&socket).set_mark(weft_layout::marks::OWN_STREAM);
     socket.connect(address).await.inspect(tune)
 }
 

@@ -14,7 +14,7 @@ use socket2::{Domain, Socket, Type};
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::time::timeout;
 use weft_dns::{HostsFile, ResolvConf};
-use weft_layout::rules::DIVERTED_MARK;
+use weft_layout::marks::OWN_STREAM;
 
 /// The files with the host's name servers. The later ones have those behind a resolver on the host.
 const FILES: [&str; 4] = [
@@ -77,7 +77,7 @@ fn connect(server: IpAddr, is_exempt: bool) -> io::Result<Socket> {
     let server = SocketAddr::new(server, 53);
     let socket = Socket::new(Domain::for_address(server), Type::DGRAM.nonblocking(), None)?;
     if is_exempt {
-        socket.set_mark(DIVERTED_MARK)?;
+        socket.set_mark(OWN_STREAM)?;
     }
     socket.connect(&server.into()).map(|()| socket)
 }

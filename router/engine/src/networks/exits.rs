@@ -96,6 +96,16 @@ impl Networks {
             }
             state.exit_extras.extend((!extras.is_empty()).then_some((pods, extras)));
         }
+        for port in policy.ports().values().filter(|port| !port.prefixes.is_empty()) {
+            let has_exit = |pod: &&IpAddr| {
+                state.exit_elsewhere.contains(pod) || state.local_exit_users.contains(pod)
+            };
+            for pod in port.addresses.iter().filter(has_exit) {
+                let prefixes =
+                    port.prefixes.iter().filter(|prefix| prefix.addr().is_ipv4() == pod.is_ipv4());
+                state.exit_prefixes.extend(prefixes.map(|prefix| (*prefix, *pod)));
+            }
+        }
         state.exit_unguarded = prefixes::without(&state.exit_bypass, &common.unwrap_or_default());
         if self.is_exit() {
             self.add_remote_users(mesh, policy, forwarding, state);

@@ -32,6 +32,9 @@ impl Networks {
             let admitted = merged(of_pods.chain(pods.gateway().exposed_to));
             state.sites = Some(Sites { own, others: merged(prefixes(others)), admitted });
         }
+        if !state.routes.is_empty() {
+            state.guests = pods.gateway().exposed_to;
+        }
         let is_gateway = state.sites.is_some() || !state.remote_exit_users.is_empty();
         state.avoids_kernel_paths = is_gateway && !self.settings.trusted_subnets.is_empty();
         if state.avoids_kernel_paths || state.detours.is_some() {

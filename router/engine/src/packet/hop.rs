@@ -62,6 +62,14 @@ impl Engine {
         if let Some(next) = self.hop_on_bridge(entry, source, to) {
             return reply(next);
         }
+        let (state, real) = (self.networks.state(), addresses.seen_on(&addresses.own, to));
+        if let (Some(source), Some(sites), Entry::Peer) = (source, &state.sites, entry)
+            && is_in(&sites.own, real)
+            && state.is_at_other_site(source)
+            && !is_in(&sites.admitted, source)
+        {
+            return reply(unexposed(source));
+        }
         if let Some((address, _)) = addresses.publisher(to, &port) {
             return reply(Hop::Pod { address });
         }
@@ -74,18 +82,8 @@ impl Engine {
         if let Some(reply) = self.hop_to_node(entry, source, to, &port) {
             return Ok(reply);
         }
-        let (state, real) = (self.networks.state(), addresses.seen_on(&addresses.own, to));
-        if let Some(source) = source {
-            if entry != Entry::Host && state.takes_detour(source, to) {
-                return reply(self.hop_in_data_plane(Some(source), to));
-            }
-            let sites = state
-                .sites
-                .as_ref()
-                .filter(|it| is_in(&it.own, real) && state.is_at_other_site(source));
-            if sites.is_some_and(|it| !is_in(&it.admitted, source)) {
-                return reply(unexposed(source));
-            }
+        if entry != Entry::Host && source.is_some_and(|source| state.takes_detour(source, to)) {
+            return reply(self.hop_in_data_plane(source, to));
         }
         let departure = source.map_or(Departure::Usual, |source| state.departure(source, real));
         let is_gateway = matches!(departure, Departure::Lan { .. } | Departure::ExitHere);
@@ -137,7 +135,22 @@ impl Engine {
         if let Some(real) = real.filter(|it| !is_in(&self.pods.gateway().exposed_to, *it)) {
             return HopReply { source, next: unexposed(real), health: None };
         }
-        let next = match longest(state.routes.iter(), to).filter(|_| route.is_some()) {
+        // Docker and its like give the packets from their bridges the host's address.
+        let is_guest = |source: IpAddr| {
+            let host = self.mesh.network();
+            let is_on_bridge =
+                |network: &IpNet| network.contains(&source) && !host.lans.contains(network);
+            route.is_none()
+                && is_in(&state.guests, source)
+                && host.networks.iter().any(is_on_bridge)
+        };
+        let own =
+            self.pods.gateway().addresses.into_iter().find(|own| own.is_ipv4() == to.is_ipv4());
+        let own = own.filter(|_| source.is_some_and(is_guest));
+        let source = own.or(source);
+        let next = match longest(state.routes.iter(), to)
+            .filter(|_| route.is_some() || own.is_some())
+        {
             Some((_, &Some(address))) => Hop::Pod { address },
             Some(_) => self.hop_in_data_plane(source, to),
             None if route.is_some() => dropped(format!("no other gateway announces {to}")),
@@ -189,7 +202,9 @@ impl Engine {
             if own.contains(&from) {
                 return (entry, own.into_iter().find(is_of_family).or(Some(from)));
             } else if is_in(&pod.allowed_addresses, from) {
-                return (entry, Some(from));
+                let state = self.networks.state();
+                let pod = state.exit_user_of(from).filter(|pod| state.is_for_exit(*pod, query.to));
+                return (entry, pod.or(Some(from)));
             }
         }
         (Entry::Outside, Some(from))

@@ -79,6 +79,7 @@ pub(crate) fn port(attachment: &Attachment, annotated: &[IpNet]) -> Option<(Stri
         prefixes: attachment.allowed_addresses.iter().chain(annotated).copied().collect(),
         external: attachment.external,
         is_wired: !attachment.external && attachment.hairpin.is_some(),
+        is_chained: attachment.network.is_some() && attachment.memberships().next().is_none(),
     };
     Some((name, port))
 }

@@ -13,7 +13,7 @@ use weft_api::networks::HealthTarget;
 use weft_desired::evidence::{CHECK_TIME, Check, Checked, Flows};
 use weft_desired::host::HostEvent;
 use weft_desired::networks::NetworkState;
-use weft_layout::rules::{FamilyWords, NETWORKS};
+use weft_layout::rules::{FamilyWords, NAT};
 use weft_netio::echo::echo;
 
 use crate::netfilter::content::addresses;
@@ -37,7 +37,7 @@ pub(crate) fn flows(
             continue;
         }
         // A set that cannot be read is no evidence. The check of the table reports the cause.
-        let read = |set| addresses(netlink, &NETWORKS, &format!("{set}_{}", family.ip));
+        let read = |set| addresses(netlink, &NAT, &format!("{set}_{}", family.ip));
         let sets = SETS.map(read).map(Result::unwrap_or_default);
         for network in networks {
             let [is_asked, is_awaited, is_answered] =

@@ -15,7 +15,7 @@ use weft_api::publish::PortProtocol;
 use weft_api::trace::Tuple;
 use weft_layout::Mac;
 use weft_layout::rules::FamilyWords;
-use weft_policy::nft::{LOG_GROUP, Ruleset, Table};
+use weft_policy::nft::{BASE, LOG_GROUP, Ruleset, Stage, Table};
 
 use super::advice::Culprit;
 use crate::netfilter::flow;
@@ -68,7 +68,7 @@ pub(crate) fn sample_forwarded(mut table: Ruleset, bridge: &str) -> Ruleset {
     add_chain(&mut table);
     let rule =
         format!("ct status & {STORED_OR_TRANSLATED:#x} == 0 oifname \"{bridge}\" jump {SAMPLE}");
-    table.append("forward", [rule]);
+    table.add(BASE, Stage::Admitted, [rule]);
     table
 }
 

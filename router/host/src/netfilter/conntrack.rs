@@ -33,6 +33,7 @@ const TUPLE_REPLY: u16 = 2;
 const STATUS: u16 = 3;
 const PROTOINFO: u16 = 4;
 const TIMEOUT: u16 = 7;
+const MARK: u16 = 8;
 const ID: u16 = 12;
 const ZONE: u16 = 18;
 pub(super) const TUPLE_IP: u16 = 1;
@@ -119,6 +120,7 @@ pub(crate) struct Flow {
     pub(crate) source_port: Option<u16>,
     /// Whether it is a TCP connection whose handshake the kernel has not seen.
     pub(crate) lacks_start: bool,
+    pub(crate) mark: u32,
     status: u32,
     /// The kernel's number for it, which no other flow has at the same time.
     id: u32,
@@ -142,6 +144,7 @@ impl Flow {
             asked_port: Some(port),
             source_port: None,
             lacks_start: false,
+            mark: 0,
             status: 0,
             id: 0,
             expires: 30,
@@ -299,6 +302,20 @@ impl Conntrack {
         })
     }
 
+    /// Sets bits in the marks of some flows.
+    ///
+    /// # Errors
+    /// The kernel could not list the flows.
+    pub(crate) fn mark(&mut self, bits: u32, is_chosen: impl Fn(&Flow) -> bool) -> io::Result<()> {
+        self.netlink.ask(&Request::new(Subsystem::Conntrack, GET, DUMP, 0, 0), |message| {
+            if let Some(flow) = read(message).filter(&is_chosen) {
+                let request = flow.request(NEW).attribute(MARK, &(flow.mark | bits).to_be_bytes());
+                // The flow may have ended meanwhile.
+                let _ = self.deleting.ask(&request, |_| {});
+            }
+        })
+    }
+
     /// Returns whether the flows of these addresses should be selected by filters.
     fn can_filter(&mut self, addresses: &BTreeSet<IpAddr>) -> bool {
         addresses.len() <= MAX_FILTERED
@@ -435,6 +452,7 @@ fn read(message: &[u8]) -> Option<Flow> {
         expires: number(message, TIMEOUT).unwrap_or(u32::MAX),
         original: original.to_vec(),
         zone: array(message, ZONE),
+        mark: number(message, MARK).unwrap_or_default(),
         status: number(message, STATUS)?,
         asked_port: port(original, PROTO_DESTINATION_PORT),
     })

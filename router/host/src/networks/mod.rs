@@ -8,6 +8,7 @@
 //! A *guard* is a route that drops packets when the working route is missing. It needs neither the bridge, nor
 //! nftables, nor the daemon.
 
+mod numbers;
 mod routes;
 mod rules;
 
@@ -20,14 +21,17 @@ use netlink_packet_route::rule::RuleMessage;
 use rtnetlink::Handle;
 use weft_api::diagnosis::Diagnosis;
 use weft_desired::networks::NetworkState;
+use weft_layout::marks::Way;
 use weft_layout::router_for;
 use weft_layout::rules::{
     DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, LAN_TABLE, NETWORKS_TABLE, NODES_TABLE,
 };
 use weft_wiring::messages::destination;
 
-use crate::foreign_rules::{Placement, all_rules, contenders, place};
+use crate::foreign_rules::{Placement, all_rules, contenders, place, priorities};
 use crate::{Bridge, HostError};
+use numbers::Numbers;
+pub(crate) use numbers::is_candidate;
 pub(crate) use routes::guard_range;
 use routes::{Entry, Next};
 
@@ -46,6 +50,7 @@ pub(crate) struct NetworkRoutes {
     wanted: Option<(u16, Arc<NetworkState>)>,
     /// Whether the kernel is known to have no such routes.
     is_clean: bool,
+    numbers: Numbers,
     conflicts: Vec<Diagnosis>,
 }
 
@@ -56,7 +61,8 @@ impl NetworkRoutes {
             let [old, new] = [&old, &state].map(|it| {
                 let (exits, nodes) = ((&it.exit_elsewhere, &it.exit_unguarded), it.nodes.as_ref());
                 let cluster = (nodes.map(|it| &it.others), it.old.as_ref().map(|it| &it.here));
-                let sites = (it.sites.as_ref().map(|it| &it.own), it.marks_inbound());
+                let sites =
+                    (it.sites.as_ref().map(|it| &it.own), it.marks_for_routes(), &it.exit_prefixes);
                 (&it.routes, &it.lans, exits, it.diverts(), it.host, cluster, sites)
             });
             old != new
@@ -70,20 +76,24 @@ impl NetworkRoutes {
     }
 
     /// Corrects the kernel's routes and rules. Returns whether any had to change. `ranges` are the mesh's, or none if the host has
-    /// no address there. `is_strict` tells whether `rp_filter` is strict.
+    /// no address there. `is_strict` tells whether `rp_filter` is strict. With `keeps_old`, nothing is deleted, because
+    /// the tables of an earlier release may set other marks.
     pub(crate) async fn reconcile(
         &mut self,
         bridge: &Bridge,
         ranges: &[IpNet],
         is_strict: bool,
+        keeps_old: bool,
     ) -> Result<bool, HostError> {
         let Some((port, state)) = &self.wanted else { return Ok(false) };
         let present = all_rules(bridge.handle()).await;
-        let foreign = contenders(present.as_deref().unwrap_or_default(), bridge.name()).await?;
+        let all = present.as_deref().unwrap_or_default();
+        let foreign = contenders(all, bridge.name()).await?;
         let mut wanted = RoutesAndRules::default();
         self.conflicts.clear();
         for range in ranges.iter().map(IpNet::trunc) {
-            let Placement { first, is_contested, tables, conflict } = place(&foreign, range, state);
+            let Placement { first, is_contested, tables, conflict } =
+                place(&foreign, &priorities(all, range), range, state);
             self.conflicts.extend(conflict);
             wanted
                 .rules
@@ -94,23 +104,28 @@ impl NetworkRoutes {
                 wanted.add_exits(range, first, state, bridge.name(), is_strict);
             }
         }
-        if is_strict && state.marks_for_nodes() {
+        if is_strict && (state.marks_for_nodes() || state.marks_for_routes()) {
             bridge.validate_sources_by_mark().await?;
         }
         let is_empty = wanted.routes.is_empty();
         // New routes and rules are added before old ones are deleted, so that no address is ever unguarded.
         let (has_added, stale) = match std::mem::replace(&mut self.is_clean, false) && is_empty {
             true => (false, Vec::new()),
-            false => routes::add(bridge, wanted.routes).await?,
+            false => {
+                let own = self.numbers.survey(all, bridge.index()).await?;
+                routes::add(bridge, wanted.routes, &self.numbers, own).await?
+            }
         };
+        wanted.rules.iter_mut().for_each(|rule| self.numbers.apply(rule));
         let has_changed_rules = match present {
             // A kernel without routing rules is no problem if this host needs none.
             Err(_) if is_empty => false,
-            present => rules::set(bridge.handle(), present?, wanted.rules).await?,
+            present => rules::set(bridge.handle(), present?, wanted.rules, keeps_old).await?,
         };
+        let stale = if keeps_old { Vec::new() } else { stale };
         let has_changed = has_added || has_changed_rules || !stale.is_empty();
         routes::delete(bridge.handle(), stale).await?;
-        self.is_clean = is_empty;
+        self.is_clean = is_empty && !keeps_old;
         Ok(has_changed)
     }
 }
@@ -132,7 +147,7 @@ impl RoutesAndRules {
         let before = self.routes.len();
         let of_family =
             routes.into_iter().filter(|(to, _)| to.addr().is_ipv4() == range.addr().is_ipv4());
-        self.routes.extend(of_family.map(|(to, next)| Entry { next, table, to }));
+        self.routes.extend(of_family.map(|(to, next)| Entry { next, table: table.into(), to }));
         self.routes.len() > before
     }
 
@@ -150,6 +165,9 @@ impl RoutesAndRules {
             let guard = if range.addr().is_ipv4() { Next::Unreachable } else { Next::Discard };
             self.add(range, GUARD_TABLE, state.routes.keys().map(|to| (*to, guard)));
             self.rules.extend(rules::for_networks(range, first, port));
+            self.rules.extend(
+                state.marks_for_routes().then(|| rules::for_way(range, first, Way::Announced)),
+            );
             let sites = state.sites.iter().flat_map(|it| &it.own);
             let sites = sites.filter(|it| it.addr().is_ipv4() == range.addr().is_ipv4());
             self.rules.extend(sites.flat_map(|site| rules::for_site(*site, first)));
@@ -157,7 +175,7 @@ impl RoutesAndRules {
         let nodes = state.nodes.iter().flat_map(|it| &it.others).map(|it| IpNet::from(*it));
         let old = state.old.iter().flat_map(|it| &it.ranges).copied();
         if self.add(range, NODES_TABLE, nodes.chain(old).map(|to| (to, via(&None)))) {
-            self.rules.push(rules::for_nodes(range, first));
+            self.rules.push(rules::for_way(range, first, Way::Node));
         }
         let here = state.old.iter().flat_map(|it| &it.here);
         self.add(range, NODES_TABLE, here.map(|to| (IpNet::from(*to), Next::Throw)));
@@ -178,13 +196,18 @@ impl RoutesAndRules {
         let to_data_plane = (everywhere, Next::Via(router_for(range.addr())));
         if state.diverts() {
             self.add(range, DIVERTED_TABLE, [to_data_plane]);
-            self.rules.push(rules::for_diverted(range, first, bridge));
-            self.rules.extend(state.marks_inbound().then(|| rules::for_inbound(range, first)));
+            self.rules.push(rules::for_way(range, first, Way::Diverted));
         }
         let pods = state.exit_elsewhere.iter().filter(|it| range.contains(*it));
-        let pods = IpNet::aggregate(&pods.copied().map(IpNet::from).collect());
+        let further = state
+            .exit_prefixes
+            .iter()
+            .filter(|(_, pod)| range.contains(*pod) && state.exit_elsewhere.contains(pod));
+        self.rules.extend(further.clone().map(|(prefix, _)| rules::for_way_back(*prefix, first)));
+        let pods = pods.copied().map(IpNet::from).chain(further.map(|(prefix, _)| *prefix));
+        let pods = IpNet::aggregate(&pods.collect());
         // A strict filter would apply the rule to the reverse path of each request to a published port, and drop the
-        // request.
+        // request. The bridge's latch guards these Pods instead.
         if pods.is_empty() || is_strict && range.addr().is_ipv4() {
             return;
         }
@@ -200,7 +223,7 @@ pub(crate) async fn remove_rules(handle: &Handle, keeps_range: bool) {
     let removal = async {
         let mut present = all_rules(handle).await?;
         present.retain(|it| !(keeps_range && rules::is_for_range(it)));
-        rules::set(handle, present, Vec::new()).await
+        rules::set(handle, present, Vec::new(), false).await
     };
     if let Err(error) = removal.await {
         tracing::debug!(%error, "cannot delete the routing rules");

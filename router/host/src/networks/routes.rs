@@ -4,21 +4,21 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use netlink_packet_route::route::{
-    RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteType,
-};
+use netlink_packet_route::route::{RouteAttribute, RouteHeader, RouteMessage, RouteType};
 use nix::errno::Errno;
 use rtnetlink::{Handle, RouteMessageBuilder};
-use weft_layout::rules::{
-    DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, LAN_TABLE, NETWORKS_TABLE, NODES_TABLE,
-};
+use weft_layout::rules::{GUARD_TABLE, NETWORKS_TABLE};
 use weft_wiring::messages::{LOOPBACK, destination, device, gateway, ignoring};
 
+use super::numbers::Numbers;
 use super::{GUARD_SOURCE, PROTOCOL};
 use crate::{Bridge, HostError, dump};
 
 /// The metric of guards. Every other route to the same destination overrules them.
 const LAST_RESORT: u32 = 0xffff_0000;
+
+/// The metric of the other routes. With the default one, other software could not add its own route to the same table.
+const METRIC: u32 = 67;
 
 /// The action of a route, in the order in which routes are added.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,7 +36,7 @@ pub(super) enum Next {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Entry {
     pub(super) next: Next,
-    pub(super) table: u8,
+    pub(super) table: u32,
     pub(super) to: IpNet,
 }
 
@@ -48,13 +48,13 @@ impl Entry {
             _ if device(route) == Some(LOOPBACK) => Next::Discard,
             _ => Next::Via(gateway(route)?),
         };
-        Some(Self { next, table: route.header.table, to: destination(route)? })
+        Some(Self { next, table: dump::table_of(route), to: destination(route)? })
     }
 
     fn message(self, bridge: &Bridge) -> Option<RouteMessage> {
         let route = RouteMessageBuilder::<IpAddr>::new()
             .destination_prefix(self.to.addr(), self.to.prefix_len());
-        let route = route.ok()?.table_id(self.table.into()).protocol(PROTOCOL.into());
+        let route = route.ok()?.table_id(self.table).protocol(PROTOCOL.into());
         let route = match self.next {
             Next::Throw => route.kind(RouteType::Throw),
             Next::Unreachable => route.kind(RouteType::Unreachable).priority(LAST_RESORT),
@@ -64,7 +64,7 @@ impl Entry {
             }
             Next::Via(via) => {
                 let route = route.gateway(via).ok()?.output_interface(bridge.index());
-                let route = route.protocol(RouteProtocol::Static);
+                let route = route.priority(METRIC);
                 if via.is_ipv4() { route.onlink() } else { route }
             }
         };
@@ -72,7 +72,7 @@ impl Entry {
     }
 }
 
-/// Returns the routes that outlast the bridge.
+/// Returns all routes with Weft's protocol.
 pub(super) async fn guards() -> Result<Vec<RouteMessage>, HostError> {
     let (filter, mut found) = (dump::Filter::Protocol(PROTOCOL), Vec::new());
     dump::routes(filter, |route| {
@@ -82,26 +82,24 @@ pub(super) async fn guards() -> Result<Vec<RouteMessage>, HostError> {
     Ok(found)
 }
 
-/// Adds the routes that are missing. Returns whether there were any, and the routes that are no longer wanted.
+/// Adds the routes that are missing. Returns whether there were any, and those of the present routes that are no
+/// longer wanted.
 pub(super) async fn add(
     bridge: &Bridge,
     wanted: Vec<Entry>,
+    numbers: &Numbers,
+    mut stale: Vec<RouteMessage>,
 ) -> Result<(bool, Vec<RouteMessage>), HostError> {
-    let (mut missing, mut stale) = (BTreeSet::from_iter(wanted), Vec::new());
-    for table in [NETWORKS_TABLE, DIVERTED_TABLE, GUARD_TABLE, EXIT_TABLE, LAN_TABLE, NODES_TABLE] {
-        let is_own = |it: &RouteMessage| {
-            it.header.table == table
-                && (it.header.protocol == PROTOCOL.into() || device(it) == Some(bridge.index()))
-        };
-        dump::routes(dump::Filter::Table(table.into()), |route| {
-            stale.extend(Some(route).filter(is_own))
-        })
-        .await?;
-    }
-    stale.retain(|route| !Entry::read(route).is_some_and(|entry| missing.remove(&entry)));
+    let place = |entry: Entry| Entry { table: numbers.of(entry.table), ..entry };
+    let mut missing = BTreeSet::from_iter(wanted.into_iter().map(place));
+    stale.retain(|route| {
+        let is_current = route.header.protocol == PROTOCOL.into();
+        !(is_current && Entry::read(route).is_some_and(|entry| missing.remove(&entry)))
+    });
+    let [networks, guards] = [NETWORKS_TABLE, GUARD_TABLE].map(|table| numbers.of(table.into()));
     // An IPv6 socket that has taken a guard keeps it until the guard itself changes, so each is renewed after its route.
-    let restored = missing.iter().filter(|it| it.table == NETWORKS_TABLE && it.to.addr().is_ipv6());
-    let renewed = restored.map(|it| Entry { next: Next::Discard, table: GUARD_TABLE, to: it.to });
+    let restored = missing.iter().filter(|it| it.table == networks && it.to.addr().is_ipv6());
+    let renewed = restored.map(|it| Entry { next: Next::Discard, table: guards, to: it.to });
     let all: Vec<_> = missing.iter().copied().chain(renewed).collect();
     for (to, mut route) in all.into_iter().filter_map(|it| Some((it.to, it.message(bridge)?))) {
         let add = |route| bridge.handle().route().add(route).replace().execute();
@@ -131,8 +129,11 @@ pub(crate) async fn guard_range(
     range: IpNet,
     is_wanted: bool,
 ) -> Result<(), HostError> {
-    let guard =
-        Entry { next: Next::Unreachable, table: RouteHeader::RT_TABLE_MAIN, to: range.trunc() };
+    let guard = Entry {
+        next: Next::Unreachable,
+        table: RouteHeader::RT_TABLE_MAIN.into(),
+        to: range.trunc(),
+    };
     let Some(route) = guard.message(bridge) else { return Ok(()) };
     if !is_wanted {
         // The kernel may lack IPv6.

@@ -9,9 +9,9 @@ use netlink_packet_route::rule::{
     RuleAction, RuleAttribute, RuleFlags, RuleMessage, RulePortRange,
 };
 use rtnetlink::Handle;
+use weft_layout::marks::{FROM_OUTSIDE, OWN_STREAM, WAY, Way};
 use weft_layout::rules::{
-    DIVERTED_MARK, DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, INBOUND_MARK, LAN_TABLE, MAIN_RULE,
-    NETWORKS_TABLE, NODE_MARK, NODES_TABLE, REPLY_MARK,
+    DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, LAN_TABLE, MAIN_RULE, NETWORKS_TABLE, NODES_TABLE,
 };
 use weft_wiring::messages::family_of;
 
@@ -30,25 +30,26 @@ const AFTER_GUARDS: u32 = 9;
 const FIND_SOURCE: u32 = 0x1_0000;
 
 /// Returns the rule for packets that nftables has marked.
-pub(super) fn for_diverted(range: IpNet, first: u32, bridge: &str) -> RuleMessage {
-    let conditions = [
-        RuleAttribute::FwMark(DIVERTED_MARK),
-        RuleAttribute::FwMask(DIVERTED_MARK),
-        RuleAttribute::Iifname(bridge.to_owned()),
-    ];
-    rule(range.addr(), first, Some(DIVERTED_TABLE), conditions)
+pub(super) fn for_way(range: IpNet, first: u32, way: Way) -> RuleMessage {
+    let table = match way {
+        Way::Diverted => DIVERTED_TABLE,
+        Way::Node => NODES_TABLE,
+        Way::Announced => NETWORKS_TABLE,
+    };
+    rule(
+        range.addr(),
+        first,
+        Some(table),
+        [RuleAttribute::FwMark(way as u32), RuleAttribute::FwMask(WAY)],
+    )
 }
 
-/// Returns the rule for such packets from other interfaces, and from the host itself.
-pub(super) fn for_inbound(range: IpNet, first: u32) -> RuleMessage {
-    let conditions = [RuleAttribute::FwMark(INBOUND_MARK), RuleAttribute::FwMask(0xff)];
-    rule(range.addr(), first, Some(DIVERTED_TABLE), conditions)
-}
-
-/// Returns the rule for packets to the addresses of other Nodes.
-pub(super) fn for_nodes(range: IpNet, first: u32) -> RuleMessage {
-    let conditions = [RuleAttribute::FwMark(NODE_MARK), RuleAttribute::FwMask(0xff)];
-    rule(range.addr(), first, Some(NODES_TABLE), conditions)
+/// Returns the rule by which a strict `rp_filter` accepts the replies from an exit to a Pod's further addresses.
+pub(super) fn for_way_back(prefix: IpNet, first: u32) -> RuleMessage {
+    let mut rule = from(prefix, first + AFTER_GUARDS + 1, Some(DIVERTED_TABLE));
+    rule.attributes
+        .extend([RuleAttribute::FwMark(Way::Announced as u32), RuleAttribute::FwMask(WAY)]);
+    rule
 }
 
 /// Returns the rules for announced networks and for their guards. Each exception comes before the rules that it skips.
@@ -64,7 +65,7 @@ pub(super) fn for_networks(range: IpNet, first: u32, port: u16) -> Vec<RuleMessa
         ];
         let own_streams = [
             RuleAttribute::Iifname("lo".to_owned()),
-            RuleAttribute::FwMark(DIVERTED_MARK),
+            RuleAttribute::FwMark(OWN_STREAM & 0xff),
             // Proxies mark their own sockets with 0xff. Other software may add higher bits to the daemon's mark.
             RuleAttribute::FwMask(0xff),
         ];
@@ -116,7 +117,7 @@ pub(super) fn for_site(site: IpNet, first: u32) -> [RuleMessage; 4] {
 pub(super) fn for_exit(pods: IpNet, first: u32, bridge: &str) -> RuleMessage {
     let mut rule = from(pods, first + AFTER_GUARDS + 1, Some(EXIT_TABLE));
     rule.attributes
-        .extend([RuleAttribute::Iifname(bridge.to_owned()), RuleAttribute::FwMask(REPLY_MARK)]);
+        .extend([RuleAttribute::Iifname(bridge.to_owned()), RuleAttribute::FwMask(FROM_OUTSIDE)]);
     rule
 }
 
@@ -198,6 +199,7 @@ pub(super) async fn set(
     handle: &Handle,
     mut present: Vec<RuleMessage>,
     wanted: Vec<RuleMessage>,
+    keeps_old: bool,
 ) -> Result<bool, HostError> {
     present.retain(is_own);
     let is_same = |wanted: &RuleMessage, found: &RuleMessage| {
@@ -215,7 +217,7 @@ pub(super) async fn set(
         ))?;
     }
     // In reverse order, so that the exception for the daemon's port is deleted last.
-    present.retain(|found| !wanted.iter().any(|it| is_same(it, found)));
+    present.retain(|found| !keeps_old && !wanted.iter().any(|it| is_same(it, found)));
     for rule in present.into_iter().rev() {
         has_changed = true;
         let deleted = handle.rule().del(rule).execute().await;

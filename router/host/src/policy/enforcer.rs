@@ -20,9 +20,9 @@ use weft_desired::policy::{Basis, PolicyEvent, PolicyState, Warnings};
 use weft_layout::host_ifname;
 use weft_policy::nft::{Key, Table, TableId};
 
-use super::Options;
 use super::drops::{self, Log};
 use super::kernel::{Damage, Kernel};
+use super::{Options, PolicyError};
 use crate::Kept;
 use crate::firewall::dropped::{Dropped, Sample};
 use crate::firewall::passage::{Passage, TestPort};
@@ -56,7 +56,9 @@ pub struct Enforcer {
 #[derive(Debug)]
 pub(super) enum Request {
     Enforce(u64, Arc<PolicyState>),
-    Host(HostState, Routers, Reply<()>),
+    Host(HostState, Routers, Reply<bool>),
+    Interfaces(Vec<String>),
+    Latch(Reply<()>),
     Bypassed(Reply<()>),
     Replace(&'static TableId, Option<Table<String>>, Reply<()>),
     Find(&'static TableId, &'static str, Vec<Key>, Reply<Vec<Key>>),
@@ -173,13 +175,25 @@ impl Enforcer {
 pub struct OptionalTables(mpsc::Sender<Request>);
 
 impl OptionalTables {
-    /// Installs the translations that a host in this state needs, and the limits of its forwarding.
+    /// Installs the translations that a host in this state needs, and the limits of its forwarding. Returns false if the
+    /// tables of an earlier daemon stay for now.
     pub(crate) async fn configure_host(
         &self,
         host: HostState,
         routers: Routers,
-    ) -> Result<(), Diagnosis> {
+    ) -> Result<bool, Diagnosis> {
         self.call(|reply| Request::Host(host, routers, reply)).await
+    }
+
+    /// Notes that Weft's own interfaces or these ports may be new, and so lack their latches.
+    pub(crate) fn note_interfaces(&self, ports: Vec<String>) {
+        // The thread is gone only when the daemon stops.
+        let _ = self.0.send(Request::Interfaces(ports));
+    }
+
+    /// Gives all ports their latches now, also the newest.
+    pub async fn latch(&self) -> Result<(), Diagnosis> {
+        self.call(Request::Latch).await
     }
 
     /// Lets the connections go on whose packets have bypassed connection tracking for a while.
@@ -280,11 +294,11 @@ impl Worker {
                         changed = true;
                     }
                     Request::Note(Seen::Elsewhere(generation)) => {
-                        self.kernel.skip(generation);
+                        self.kernel.store.skip(generation);
                         self.dropped.invalidate();
                     }
                     Request::Note(Seen::InTrace(generation)) => {
-                        self.kernel.skip(generation);
+                        self.kernel.store.skip(generation);
                         self.passage.skip(generation);
                     }
                     Request::Sample(sample) => {
@@ -294,7 +308,7 @@ impl Worker {
                         }
                     }
                     Request::Note(Seen::InOwnTables { generation, author }) => {
-                        if !self.kernel.has_checked(generation) {
+                        if !self.kernel.store.has_checked(generation) {
                             (self.author, check_at) = (Some(author), check_at.min(early_at));
                         }
                     }
@@ -302,22 +316,39 @@ impl Worker {
                         self.kernel.relax_windows();
                         let _ = reply.send(Ok(()));
                     }
+                    Request::Interfaces(ports) => {
+                        ports.iter().for_each(|port| self.kernel.latches.invalidate(port));
+                        self.kernel.apply_latches(false);
+                    }
+                    Request::Latch(reply) => {
+                        self.kernel.apply_latches(true);
+                        let _ = reply.send(Ok(()));
+                    }
                     Request::Host(host, routers, reply) => {
-                        self.restore_if_changed();
+                        // The tables of an earlier daemon go with the first policies.
+                        if !self.restore_if_changed()
+                            && self.kernel.state().is_none()
+                            && std::mem::take(&mut changed)
+                        {
+                            self.enforce();
+                        }
                         let result = self.kernel.configure_host(&host, &routers);
                         if host.opens_firewall {
                             self.passage.open_to_outside();
                         }
                         // The task that configures the host may have ended.
-                        let _ = reply.send(result.map_err(|error| error.diagnosis()));
+                        let _ = reply.send(result.map_err(|error| match error {
+                            PolicyError::Nft(error) => error.diagnosis(),
+                            other => other.diagnosis(),
+                        }));
                     }
                     Request::Replace(id, table, reply) => {
                         self.restore_if_changed();
-                        let result = self.kernel.replace(id, table);
+                        let result = self.kernel.store.commit(None, &[(id, table)]);
                         let _ = reply.send(result.map_err(|error| error.diagnosis()));
                     }
                     Request::Find(id, set, keys, reply) => {
-                        let found = self.kernel.find(id, set, keys);
+                        let found = self.kernel.store.find(id, set, keys);
                         let _ = reply.send(found.map_err(|error| error.to_string().into()));
                     }
                     Request::Rerouted(reply) => {
@@ -346,6 +377,7 @@ impl Worker {
     }
 
     fn remove(&mut self, kept: Kept) {
+        self.kernel.apply_latches(true);
         if kept != Kept::ForPods {
             self.passage.close();
         }
@@ -390,6 +422,7 @@ impl Worker {
             self.repair(self.failure.is_some() || self.kernel.state().is_none());
         }
         self.kernel.end_stale_flows();
+        self.kernel.apply_latches(false);
         self.conntrack_backoff = self.conntrack_backoff.saturating_sub(1);
         if let Some(usage) = Usage::read().filter(|usage| usage.is_nearly_full())
             && self.conntrack_backoff == 0
@@ -401,6 +434,7 @@ impl Worker {
         let firewall = self.passage.check(self.kernel.state(), self.kernel.masquerades());
         let notes = self.dropped.check(&mut self.netlink, self.kernel.bridge());
         let mut warnings = Warnings { failure, firewall, others: self.neighbours.check(), notes };
+        warnings.others.extend(self.kernel.limits().map(|why| Code::HostLimited.with(why)));
         if let Some((problem, left)) = &mut self.warning
             && *left > 0
         {
@@ -469,13 +503,13 @@ impl Worker {
         crate::trace::remove_leftovers(&mut self.netlink);
     }
 
-    /// Installs the optional tables whose content is unknown, and with `enforce` the other ones. Damage counts as repaired
+    /// With `enforce`, installs all tables; then each optional one whose content is still unknown. Damage counts as repaired
     /// only when all are in force.
     fn repair(&mut self, enforce: bool) {
-        let failure = self.kernel.restore_optional().map(Diagnosis::new);
         if enforce {
             self.enforce();
         }
+        let failure = self.kernel.restore_optional().map(Diagnosis::new);
         self.unrepaired = match &self.damage {
             Some(wrong) => (self.failure.clone().or(failure))
                 .map(|why| why.context(format!("{wrong}, and the repair has failed so far"))),

@@ -9,18 +9,21 @@
 //! | module | content |
 //! |---|---|
 //! | `enforcer` | the thread that carries out requests |
-//! | `kernel`, `step` | the tables in the kernel, and their changes |
+//! | `kernel`, `step`, `store` | the order of changes; the content of the tables; their transactions |
+//! | `abilities` | what rules may do in this kernel |
 //! | `cuts` | ends the tracked flows that new rules deny |
 //! | `translations` | finds the tracked flows with an outdated translation |
 //! | `denials` | the numbers of packets that policies have denied |
 //! | `drops` | the log of dropped packets |
 
+mod abilities;
 mod cuts;
 mod denials;
 mod drops;
 mod enforcer;
 mod kernel;
 mod step;
+mod store;
 #[cfg(test)]
 mod tests;
 mod translations;
@@ -28,6 +31,7 @@ mod translations;
 use ipnet::IpNet;
 use weft_api::diagnosis::Diagnosis;
 
+pub(crate) use abilities::Abilities;
 pub use denials::{Denials, read_denials};
 pub use enforcer::{Enforcer, OptionalTables};
 pub(crate) use kernel::remove_tables;
@@ -45,6 +49,8 @@ pub struct Options {
     pub cut: bool,
     /// Whether the bridge has no port of a kernel path, and will get none.
     pub is_all_encrypted: bool,
+    /// Whether Weft's DNS server answers at the host's addresses in the mesh.
+    pub serves_dns: bool,
 }
 
 /// The reason why policies are not enforced.

@@ -11,6 +11,7 @@ use tracing::warn;
 use weft_api::publish::{PortProtocol, PublishedPort};
 use weft_desired::host::HostState;
 use weft_desired::networks::{Departure, NetworkState};
+use weft_layout::marks::{FROM_OUTSIDE, THROUGH_MESH};
 use weft_layout::rules::{NAT, NETWORKS};
 use weft_policy::Protocol;
 use weft_policy::nft::{Payload, TableId};
@@ -38,9 +39,11 @@ impl Former {
 
     /// Adds the translations of a table in the kernel. A firewall may have restored an old copy of it.
     pub(super) fn add_found(&mut self, netlink: &mut Netfilter, table: &TableId) {
-        if *table == NETWORKS {
-            self.add_found_aliases(netlink);
-        } else if *table == NAT {
+        // Up to release 0.4.0, the aliases were in the table for networks.
+        if [NAT, NETWORKS].contains(table) {
+            self.add_found_aliases(netlink, table);
+        }
+        if *table == NAT {
             self.add_found_ports(netlink);
         }
     }
@@ -58,16 +61,16 @@ impl Former {
         }
     }
 
-    fn add_found_aliases(&mut self, netlink: &mut Netfilter) {
+    fn add_found_aliases(&mut self, netlink: &mut Netfilter, table: &TableId) {
         let mut has_aliases = false;
         // This fails if the table is missing.
-        let _ = chains(netlink, &NETWORKS, |chain, _| has_aliases |= chain == ALIASES);
+        let _ = chains(netlink, table, |chain, _| has_aliases |= chain == ALIASES);
         if !has_aliases {
             return;
         }
-        match nft(&["-f", "-"], &format!("list chain {NETWORKS} {ALIASES}\n")) {
+        match nft(&["-f", "-"], &format!("list chain {table} {ALIASES}\n")) {
             Ok(listing) => self.aliases.extend(aliases_in(&String::from_utf8_lossy(&listing))),
-            Err(error) => warn!(%error, "cannot read the aliases in table {NETWORKS}"),
+            Err(error) => warn!(%error, "cannot read the aliases in table {table}"),
         }
     }
 }
@@ -115,6 +118,16 @@ impl Translations<'_> {
         Some(if is_forwarded { Ending::Drain } else { Ending::Delete })
     }
 
+    /// Returns whether a client has connected to a Pod before that got its exit. No handshake comes in through an exit.
+    pub(super) fn predates_exit(&self, flow: &Flow) -> bool {
+        matches!(flow.payload, Payload::Port(Protocol::Tcp, _))
+            && !flow.lacks_start
+            && flow.mark & (FROM_OUTSIDE | THROUGH_MESH) == 0
+            && flow.asked == flow.destination
+            && self.networks.exit_elsewhere.contains(&flow.destination)
+            && self.networks.is_for_exit(flow.destination, flow.source)
+    }
+
     fn is_stale(&self, flow: &Flow) -> bool {
         if self.own.contains(&flow.asked) {
             let leads_there = |host| publishers(host, flow).any(|pod| pod == flow.destination);
@@ -124,6 +137,14 @@ impl Translations<'_> {
         let routes = || self.networks.gateway_to.iter();
         let (is_redirected, has_other_source) =
             (flow.asked != flow.destination, flow.source != flow.answered);
+        if let Some(pod) = self
+            .networks
+            .exit_user_of(flow.source)
+            .filter(|pod| self.networks.is_for_exit(*pod, flow.destination))
+        {
+            return !has_other_source
+                || self.networks.exit_elsewhere.contains(&pod) != (flow.answered == pod);
+        }
         let mut is_inside = [flow.source, flow.asked].map(|it| is_in(self.ranges, it));
         if is_inside == [false; 2] {
             let is_here = |address| routes().any(|it| is_in(&[it.network, it.prefix()], address));
@@ -141,6 +162,7 @@ impl Translations<'_> {
                 self.masquerades(flow.source, flow.destination)
                     .is_some_and(|it| it != has_other_source)
             }
+            [false, true] if self.has_lost_exit(flow) => true,
             [false, true] => match routes()
                 .find_map(|it| it.alias.filter(|_| it.network.contains(&flow.source)))
             {
@@ -158,6 +180,16 @@ impl Translations<'_> {
             }
             [true, true] => false,
         }
+    }
+
+    /// Returns whether a server has spoken first through an exit that the Pod no longer takes. The Pod's packets count as
+    /// replies, so they would leave without masquerading.
+    fn has_lost_exit(&self, flow: &Flow) -> bool {
+        let NetworkState { exit_elsewhere, returns, routes, .. } = self.networks;
+        flow.mark & 0xff == THROUGH_MESH
+            && !exit_elsewhere.contains(&flow.destination)
+            && !self.networks.takes_detour(flow.destination, flow.source)
+            && !returns.iter().chain(routes.keys()).any(|prefix| prefix.contains(&flow.source))
     }
 
     /// Returns whether a Pod without a gateway reaches one of the host's LANs through another node.

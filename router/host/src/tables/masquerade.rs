@@ -14,12 +14,8 @@ use weft_policy::nft::{ARRIVED, Key, Table};
 pub(super) const PREROUTING: &str = "prerouting";
 pub(super) const OUTPUT: &str = "output";
 pub(super) const POSTROUTING: &str = "postrouting";
-/// The filters for packets to the host, and for those that leave it. Each hook costs time, so several jobs share them.
-pub(super) const INPUT: &str = "input";
-const UNTRANSLATED: &str = "untranslated";
-
-/// The chain that keeps Pods from the host's loopback addresses. Published ports need `route_localnet`, which lets them in.
-pub(super) const LOOPBACK: &str = "loopback";
+/// The filter for packets that leave the host. Each hook costs time, so several jobs share it.
+pub(super) const UNTRANSLATED: &str = "untranslated";
 
 /// The destinations of the test packets to other networks, which this table counts and drops. The port is that of the
 /// service "discard".

@@ -6,10 +6,12 @@
 //! | `nat` | the table that translates the addresses of Pods |
 //! | `masquerade`, `published`, `queries` | its rules for traffic that leaves the mesh, for published ports, and for DNS queries |
 //! | `transit` | its rules for forwarded packets that have nothing to do with the mesh |
-//! | `networks` | the tables for networks outside the mesh, and for exits |
+//! | `latch` | the table that opens the latches |
+//! | `networks` | the rules for networks outside the mesh, and for exits |
 //! | `plain_routes` | the table that carries packets between nodes over plain routes |
 //! | `vxlan` | the table that checks packets between nodes over VXLAN |
 
+mod latch;
 mod masquerade;
 mod nat;
 mod networks;
@@ -21,11 +23,14 @@ mod tests;
 mod transit;
 mod vxlan;
 
+pub(crate) use latch::{latch, latch_reminder};
 pub(crate) use masquerade::{OUTSIDE, masquerade};
-pub(crate) use nat::{host_nat, host_without_nat};
+pub(crate) use nat::{balanced, host_nat, host_without_nat};
 pub(crate) use networks::{ALIASES, aliases_in, evidence, local_networks, networks};
 pub(crate) use plain_routes::{
     Card, NextHop, ROUTE_END, ROUTE_USE_SECONDS, RouteEnds, USED_ROUTES, plain_routes,
 };
 pub(crate) use published::{port_maps, protocol};
+pub(crate) use queries::add_dns_port;
+pub(crate) use transit::add_transit;
 pub(crate) use vxlan::{NOBODY, NumberedRange, Sender, VXLAN_ID, vxlan};

@@ -1,54 +1,64 @@
 //! Assembles the table `inet weft_nat` from the rules for masquerading, published ports, DNS queries and transit.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
 use ipnet::IpNet;
 use weft_desired::host::HostState;
-use weft_layout::rules::NAT;
-use weft_policy::nft::Table;
+use weft_layout::rules::{FamilyWords, NAT};
+use weft_policy::nft::{Key, Table};
 
-use super::masquerade::{INPUT, LOOPBACK, masquerade};
+use super::masquerade::masquerade;
 use crate::forwarding::Routers;
 
-/// Returns the content of the table for a host that has addresses in the mesh.
+/// Returns the part of the table for a host that has addresses in the mesh. With `rewrites`, rules may change the bytes
+/// of a packet.
 pub(crate) fn host_nat(
     bridge: &str,
     ranges: &[IpNet],
     host: &HostState,
     routers: &Routers,
     is_strict: bool,
+    rewrites: bool,
 ) -> Table<String> {
     let mut table =
         masquerade(bridge, ranges, host.masquerade.then_some(&host.exempt[..]), is_strict);
     let addresses: Vec<_> = host.addresses.iter().map(IpNet::addr).collect();
-    // This guard exists even without published ports, because `route_localnet` outlasts them and the daemon.
-    let guard = ["ct direction reply return", "ct status dnat return", "counter drop"];
-    table.append(INPUT, [format!("ip daddr 127.0.0.0/8 iifname \"{bridge}\" jump {LOOPBACK}")]);
-    table.append(LOOPBACK, guard);
     if host.serves_dns {
-        super::queries::add_translations(&mut table, bridge, &addresses);
+        super::queries::add_translations(&mut table, bridge, &addresses, rewrites);
     }
     if let Some(ports) = &host.published {
         super::published::add(&mut table, bridge, &addresses, ports, &host.siblings);
     }
-    add_filters(table, bridge, host, routers)
-}
-
-/// Returns the part of that content which works in a kernel without NAT.
-pub(crate) fn host_without_nat(bridge: &str, host: &HostState, routers: &Routers) -> Table<String> {
-    add_filters(Table::new(&NAT), bridge, host, routers)
-}
-
-fn add_filters(
-    mut table: Table<String>,
-    bridge: &str,
-    host: &HostState,
-    routers: &Routers,
-) -> Table<String> {
-    if host.serves_dns {
-        super::queries::add_port(
-            &mut table,
-            &Vec::from_iter(host.addresses.iter().map(IpNet::addr)),
-        );
-    }
     super::transit::add(&mut table, bridge, routers, host.has_services);
+    table
+}
+
+/// Returns what remains of that in a kernel without NAT.
+pub(crate) fn host_without_nat(bridge: &str, host: &HostState, routers: &Routers) -> Table<String> {
+    let mut table = Table::new(&NAT);
+    super::transit::add(&mut table, bridge, routers, host.has_services);
+    table
+}
+
+/// Returns the part that drops the connections which IPVS has taken from another interface in the name of a Pod. Earlier
+/// hooks know either the interface or the destination. `external` has the Pods that may be on other interfaces.
+pub(crate) fn balanced(
+    bridge: &str,
+    ranges: &[IpNet],
+    external: &BTreeSet<IpAddr>,
+) -> Table<String> {
+    let mut table = Table::new(&NAT);
+    for range in ranges.iter().map(IpNet::trunc) {
+        let FamilyWords { ip, address_type, .. } = FamilyWords::of(range.addr());
+        let keys =
+            external.iter().filter(|address| range.contains(*address)).copied().map(Key::Address);
+        table.add_set(&format!("external_{ip}"), &format!("type {address_type}"), keys);
+        let from_outside =
+            format!("meta iif != 0 iifname != \"lo\" iifname != \"{bridge}\" oifname \"{bridge}\"");
+        let as_pod = format!("{ip} saddr {range} {ip} saddr != @external_{ip}");
+        let to_service = format!("{ip} daddr {range} ct original {ip} daddr != {range}");
+        table.append("balanced", [format!("{from_outside} {as_pod} {to_service} counter drop")]);
+    }
     table
 }

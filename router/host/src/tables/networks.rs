@@ -1,19 +1,21 @@
-//! The tables for networks outside the mesh and for exits. They exist only while this host sends or forwards such
-//! traffic.
+//! The rules for networks outside the mesh and for exits. They exist only while this host sends or forwards such traffic.
 //!
 //! Routes take the packets of Pods to the data plane. If a route is missing, a rule here drops the packet, so that it never
 //! leaves unencrypted. These rules also stay while the daemon is down.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
 use weft_api::networks::LanRoute;
 use weft_desired::networks::NetworkState;
 use weft_layout::ROUTER_MAC;
-use weft_layout::rules::{DIVERTED_MARK, FamilyWords, LOCAL_NETWORKS, NETWORKS, REPLY_MARK};
-use weft_policy::nft::{Key, Set, Table, TableId, Value};
+use weft_layout::marks::{LASTING_WAY, THROUGH_MESH, WAY, Way};
+use weft_layout::rules::{NAT, NETWORKS, PORTS};
+use weft_policy::nft::{Key, Table, Value};
 
+use builder::Builder;
+
+mod builder;
 mod cluster;
 pub(crate) mod evidence;
 mod exits;
@@ -21,141 +23,125 @@ mod sites;
 
 pub(crate) const ALIASES: &str = "aliases";
 const OWN_ALIASES: &str = "own_aliases";
+const SOURCES: &str = "sources";
 const DIVERT: &str = "divert";
 const OWN_DIVERT: &str = "own_divert";
+/// The stages of [`DIVERT`] for packets from the bridge: one for replies, and two for the others.
+const BACK: &str = "back";
+const ADMISSION: &str = "admission";
+const FORTH: &str = "forth";
+const LEAVING: &str = "leaving";
+/// Its stages for packets to the bridge, for those to other interfaces, and for those of them from the bridge.
+const INWARD: &str = "inward";
+const OUTWARD: &str = "outward";
 const GUARD: &str = "guard";
-const FROM_HOST: &str = "from_host";
-const SOURCES: &str = "sources";
-
-/// Collects the sets and rules of one table, one address family at a time.
-struct Builder {
-    table: Table<String>,
-    family: FamilyWords,
-}
-
-impl Builder {
-    fn new(id: &'static TableId) -> Self {
-        Self { table: Table::new(id), family: FamilyWords::V4 }
-    }
-
-    fn select(&mut self, range: &IpNet) -> &'static str {
-        self.family = FamilyWords::of(range.addr());
-        self.family.ip
-    }
-
-    fn is_selected(&self, address: IpAddr) -> bool {
-        FamilyWords::of(address) == self.family
-    }
-
-    /// Adds a set or map, and returns the word that refers to it.
-    fn set(&mut self, name: &str, rest: &str, elements: BTreeMap<Key, Option<Value>>) -> String {
-        let (name, kind) = (format!("{name}_{}", self.family.ip), self.family.address_type);
-        self.table.sets.insert(name.clone(), Set { kind: format!("type {kind}{rest}"), elements });
-        format!("@{name}")
-    }
-
-    fn prefixes(&mut self, name: &str, prefixes: impl Iterator<Item = IpNet>) -> String {
-        let prefixes =
-            IpNet::aggregate(&prefixes.filter(|it| self.is_selected(it.addr())).collect());
-        let elements = prefixes.into_iter().map(|it| (Key::Prefix(it), None));
-        self.set(name, "; flags interval", elements.collect())
-    }
-
-    fn addresses(&mut self, name: &str, addresses: &BTreeSet<IpAddr>) -> String {
-        let addresses = addresses.iter().filter(|it| self.is_selected(**it));
-        self.set(name, "", addresses.map(|it| (Key::Address(*it), None)).collect())
-    }
-
-    fn rule(&mut self, chain: &str, rule: impl Into<String>) {
-        self.table.append(chain, [rule]);
-    }
-
-    fn finish(self) -> Option<Table<String>> {
-        Some(self.table).filter(|table| !table.chains.is_empty())
-    }
-}
 
 /// Returns the statement that sends a packet to the data plane.
 fn divert() -> String {
-    format!("meta mark set meta mark | {DIVERTED_MARK:#x}")
+    Way::Diverted.statement()
 }
 
-/// Returns the statement that lets later packets of a flow find the data plane.
-fn mark_flow() -> String {
-    format!("ct mark set ct mark | {DIVERTED_MARK:#x}")
+/// Returns the statement that sets the lowest byte in a connection's mark. The packet gets it too, because other software
+/// may save the packet's mark in the connection.
+fn mark_flow(value: u32) -> String {
+    format!("ct mark set ct mark & 0xffffff00 | {value:#x} meta mark set meta mark | {value:#x}")
 }
 
-/// Returns the content of [`NETWORKS`], if the host needs it.
+fn is_marked(value: u32) -> String {
+    format!("ct mark & 0xff == {value:#x}")
+}
+
+/// Returns the content of [`NETWORKS`] and a part of [`NAT`], as far as the host needs them. With `rewrites`, rules may
+/// change the bytes of a packet.
 pub(crate) fn networks(
     bridge: &str,
     ranges: &[IpNet],
     state: &NetworkState,
-) -> Option<Table<String>> {
+    rewrites: bool,
+) -> [Option<Table<String>>; 2] {
     // Without an address in the mesh, the host forwards nothing.
-    state.host?;
-    let mut table = Builder::new(&NETWORKS);
-    let (from, to) = (format!("iifname \"{bridge}\""), format!("oifname \"{bridge}\""));
-    let elsewhere = format!("oifname != \"{bridge}\"");
+    if state.host.is_none() {
+        return [None, None];
+    }
+    let mut table = Builder::new();
+    let marks = state.diverts() || state.marks_for_nodes() || state.marks_for_routes();
+    if marks {
+        // Other software may have copied the way of an earlier packet.
+        [DIVERT, OWN_DIVERT].into_iter().for_each(|chain| table.rule(chain, Way::removal(WAY)));
+        // Frames that another bridge only switches have no input interface here, and neither have the host's replies.
+        for is_routed in ["meta iif != 0".to_owned(), is_marked(THROUGH_MESH)] {
+            table.rule(
+                OUTWARD,
+                format!(
+                    "meta mark & {WAY:#x} == {:#x} {is_routed} counter drop",
+                    Way::Diverted as u32
+                ),
+            );
+        }
+    }
     cluster::add(&mut table, bridge, ranges, state);
-    for range in ranges.iter().filter(|_| state.avoids_kernel_paths) {
-        sites::avoid_kernel_paths(&mut table, bridge, range, state);
-    }
-    if state.diverts() {
-        table.rule(DIVERT, format!("iifname != \"{bridge}\" return"));
-        if !state.returns.is_empty() {
-            let is_marked = format!("ct mark & {DIVERTED_MARK:#x} != 0");
-            table.rule(DIVERT, format!("ct direction reply {is_marked} {}", divert()));
-        }
-        for range in ranges.iter().filter(|_| state.has_exits) {
-            let (ip, exit_elsewhere) =
-                (table.select(range), table.addresses("exit_elsewhere", &state.exit_elsewhere));
-            table.rule(DIVERT, format!("ct direction reply {ip} saddr {exit_elsewhere} meta mark set meta mark | {REPLY_MARK:#x}"));
-        }
-        table.rule(DIVERT, "ct direction reply return");
-        // VXLAN would pass the mark on to its own packet.
-        let marks = DIVERTED_MARK | REPLY_MARK;
-        let unmark = format!("meta mark set meta mark & {:#x}", !marks);
-        table.rule(GUARD, format!("{from} meta mark & {marks:#x} != 0 {unmark}"));
-    }
-    if state.diverts() || !state.routes.is_empty() || state.sites.is_some() {
-        table.rule(GUARD, format!("{to} return"));
-        ranges.iter().for_each(|range| sites::guard_replies(&mut table, range, state));
-        table.rule(GUARD, format!("iifname != \"{bridge}\" return"));
-    }
-    if state.diverts() || !state.routes.is_empty() || state.marks_for_nodes() {
-        // These packets come from the bridge and return to it, but the Pod must go on sending them to the host.
-        table.rule(FROM_HOST, format!("{to} icmp type redirect drop"));
-        table.rule(FROM_HOST, format!("{to} icmpv6 type nd-redirect drop"));
-    }
     for range in ranges {
         let ip = table.select(range);
+        if state.avoids_kernel_paths {
+            sites::avoid_kernel_paths(&mut table, bridge, range, state);
+        }
         if !state.routes.is_empty() || state.gateway_to.iter().any(|it| it.alias.is_some()) {
             let routed = table.prefixes("routed", state.routes.keys().copied());
             table.rule(GUARD, format!("{ip} daddr {routed} counter drop"));
-            let from_mesh = format!("{elsewhere} {ip} saddr {}", range.trunc());
-            table.rule(FROM_HOST, format!("{from_mesh} {ip} daddr {routed} counter drop"));
+            table.rule(
+                OUTWARD,
+                format!("{ip} saddr {} {ip} daddr {routed} counter drop", range.trunc()),
+            );
+            if range.addr().is_ipv6() {
+                // The guards for IPv6 are routes to the loopback interface, which give the sender no error.
+                let from_mesh = format!("oifname \"lo\" ip6 saddr {}", range.trunc());
+                table.rule(OWN_DIVERT, format!("{from_mesh} ip6 daddr {routed} counter drop"));
+            }
         }
+        sites::add_guests(&mut table, bridge, range, state);
         if state.answers_outside() {
             sites::add_returns(&mut table, range, state);
         }
         state.detours.iter().for_each(|it| sites::add_detours(&mut table, range, state, it));
-        add_gateway(&mut table, bridge, range.trunc(), &state.gateway_to);
-        state.sites.iter().for_each(|it| sites::add_sites(&mut table, bridge, range, it));
+        add_gateway(&mut table, bridge, range.trunc(), &state.gateway_to, rewrites);
+        sites::add_sites(&mut table, bridge, range, state);
         if state.has_exits {
             exits::add(&mut table, bridge, range, state);
         }
     }
     evidence::add(&mut table, bridge, ranges, state);
-    if state.has_exits || state.sites.is_some() {
-        // Replies from a published port leave by the interface on which the request arrived.
-        table.rule("unless_reply", "ct direction reply return");
-        table.rule("unless_reply", "counter drop");
+    if marks || !state.routes.is_empty() {
+        add_stages(&mut table, bridge);
     }
-    table.finish()
+    [&NETWORKS, &NAT].map(|id| table.part(id))
+}
+
+/// Completes the chains [`DIVERT`] and [`LEAVING`].
+fn add_stages(table: &mut Builder, bridge: &str) {
+    let from = format!("iifname \"{bridge}\"");
+    // Packets come from the bridge and return to it, but the Pod must go on sending them to the host.
+    table.rule(INWARD, "icmp type redirect drop");
+    table.rule(INWARD, "icmpv6 type nd-redirect drop");
+    // VXLAN would pass the way on to its own packet.
+    table.rule(INWARD, Way::removal(LASTING_WAY));
+    table.rule(OUTWARD, format!("{from} goto {GUARD}"));
+    table.rule(LEAVING, format!("oifname \"{bridge}\" goto {INWARD}"));
+    table.rule(LEAVING, format!("oifname != \"lo\" goto {OUTWARD}"));
+    if table.has(DIVERT) {
+        table.rule(DIVERT, format!("{from} ct direction reply goto {BACK}"));
+        table.rule(DIVERT, format!("{from} jump {ADMISSION}"));
+        table.rule(DIVERT, format!("{from} goto {FORTH}"));
+    }
 }
 
 /// Adds the translations for the networks to which this host is the gateway.
-fn add_gateway(table: &mut Builder, bridge: &str, range: IpNet, routes: &[LanRoute]) {
+fn add_gateway(
+    table: &mut Builder,
+    bridge: &str,
+    range: IpNet,
+    routes: &[LanRoute],
+    rewrites: bool,
+) {
     let mut routes: Vec<_> =
         routes.iter().filter(|it| table.is_selected(it.network.addr())).collect();
     routes.sort_by_key(|it| std::cmp::Reverse(it.network.prefix_len()));
@@ -170,7 +156,7 @@ fn add_gateway(table: &mut Builder, bridge: &str, range: IpNet, routes: &[LanRou
             // The host's longer routes are cut out of this set.
             table.rule(OWN_ALIASES, format!("{ip} daddr @routed_{ip} {translate}"));
             table.rule(SOURCES, format!("oifname \"{bridge}\" {ip} saddr {network} snat {ip} to {ip} saddr & {mask} | {inside}"));
-            if *keep_addresses {
+            if *keep_addresses && rewrites {
                 // The LAN may send the first reply of a TCP connection to another gateway than the request came from.
                 let is_stray =
                     format!("oifname \"{bridge}\" {ip} saddr {network} ct state invalid");
@@ -188,7 +174,7 @@ fn add_gateway(table: &mut Builder, bridge: &str, range: IpNet, routes: &[LanRou
         };
         table.rule(&format!("to_lans_{ip}"), format!("{ip} daddr {network} {action}"));
     }
-    if table.table.chains.contains_key(&format!("to_lans_{ip}")) {
+    if table.has(&format!("to_lans_{ip}")) {
         table
             .rule(SOURCES, format!("oifname != \"{bridge}\" {ip} saddr {range} jump to_lans_{ip}"));
     }
@@ -203,13 +189,14 @@ pub(crate) fn aliases_in(listing: &str) -> impl Iterator<Item = IpNet> {
     })
 }
 
-/// Returns the content of [`LOCAL_NETWORKS`], if the host needs it.
+/// Returns the part of [`PORTS`] for the frames that Pods without a gateway send to the data plane, although their
+/// destination is behind this bridge.
 pub(crate) fn local_networks(ranges: &[IpNet], state: &NetworkState) -> Option<Table<String>> {
     if state.served.is_empty() && state.local_exit_users.is_empty() {
         return None;
     }
-    let mut table = Builder::new(&LOCAL_NETWORKS);
-    table.rule("from_pods", format!("ether daddr {ROUTER_MAC} iifname \"wv*\" goto local"));
+    let mut table = Builder::new();
+    table.rule("to_router", format!("ether daddr {ROUTER_MAC} iifname \"wv*\" goto local"));
     for range in ranges {
         let ip = table.select(range);
         let served = state.served.iter().filter(|(prefix, _)| table.is_selected(prefix.addr()));
@@ -229,5 +216,5 @@ pub(crate) fn local_networks(ranges: &[IpNet], state: &NetworkState) -> Option<T
     if let Some(host) = state.host {
         table.rule("local", format!("ether daddr {host} meta pkttype set host"));
     }
-    table.finish()
+    table.part(&PORTS)
 }

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use weft_layout::marks::PASSED;
 use weft_layout::rules::{FamilyWords, INGRESS, PLAIN_ROUTES};
 use weft_policy::nft::{Key, Table, Value};
 
@@ -95,7 +96,8 @@ fn chains(ends: RouteEnds<'_>) -> BTreeMap<String, Vec<String>> {
     let [own, bridge, data_plane] = [*mac, ends.bridge, ends.data_plane].map(Key::Mac);
     let send = format!("ether saddr set {own} fwd to \"{card}\"");
     let deliver = |to: &Key| format!("ether daddr set {to} fwd to \"{ROUTE_END}\"");
-    let encrypt = format!("fwd to \"{tap}\"");
+    // In older kernels, the veth has cleared the mark that the latch of the TAP demands.
+    let encrypt = format!("meta mark set {PASSED:#x} fwd to \"{tap}\"");
     // Each rule costs time for each packet, so the packets of Pods need only one in each direction.
     let [mut sending, mut receiving, mut other_sending, mut other_receiving] =
         [const { Vec::new() }; 4];

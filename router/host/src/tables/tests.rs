@@ -25,7 +25,7 @@ fn ranges() -> Vec<IpNet> {
 }
 
 fn script(tables: impl IntoIterator<Item = Table<String>>) -> String {
-    tables.into_iter().map(|table| table.transaction_from(None).to_string()).collect()
+    tables.into_iter().map(|table| table.linked().transaction_from(None).to_string()).collect()
 }
 
 #[test]
@@ -51,15 +51,17 @@ spec:
         prefixes: all("192.168.9.0/24"),
         external: false,
         is_wired: true,
+        is_chained: false,
     };
     let ports = BTreeMap::from([("wv0000000001".to_owned(), port)]);
     let gateway =
         Gateway { addresses: all("10.32.0.1 fd00:77::1"), exposed_to: all("192.168.1.0/24") };
-    let policies = Ruleset::compile(&cluster, BRIDGE, |pod| pod.name == "db")
+    let mut policies = Ruleset::compile(&cluster, BRIDGE, |pod| pod.name == "db")
         .with_gateway(BRIDGE, &ranges(), &gateway, &BTreeSet::new())
         .with_prefixes(&ports);
+    add_dns_port(&mut policies, &gateway.addresses);
     insta::assert_snapshot!(
-        script([nft::ports(&ports)]) + &policies.transaction_from(None).to_string()
+        script([nft::ports(&ports), latch()]) + &policies.transaction_from(None).to_string()
     );
 }
 
@@ -75,7 +77,10 @@ fn host_that_translates_for_containers() {
     };
     let routers =
         crate::forwarding::Routers { ipv4: Some(all("wg0")), ipv6: Some(BTreeSet::new()) };
-    insta::assert_snapshot!(script([host_nat(BRIDGE, &ranges(), &host, &routers, true)]));
+    insta::assert_snapshot!(script([
+        host_nat(BRIDGE, &ranges(), &host, &routers, true, true),
+        balanced(BRIDGE, &ranges(), &all("10.32.0.9"))
+    ]));
 }
 
 #[test]
@@ -89,6 +94,8 @@ fn gateway_and_exit_node() {
         gateway_to: all("192.168.1.0/24+as=10.201.1.0/24 192.168.2.0/24+keep-addresses"),
         served: vec![("10.201.1.0/24".parse().unwrap(), HOST)],
         returns: all("192.168.5.0/24"),
+        guests: all("0.0.0.0/0"),
+        exit_prefixes: [("192.168.9.0/24".parse().unwrap(), [10, 32, 0, 2].into())].into(),
         has_exits: true,
         exit_elsewhere: all("10.32.0.2"),
         local_exit_users: all("10.32.0.3"),
@@ -113,7 +120,8 @@ fn gateway_and_exit_node() {
         host: Some(HOST),
         ..NetworkState::default()
     };
-    let tables = [networks(BRIDGE, &ranges(), &state), local_networks(&ranges(), &state)];
+    let [guards, translations] = networks(BRIDGE, &ranges(), &state, true);
+    let tables = [guards, translations, local_networks(&ranges(), &state)];
     insta::assert_snapshot!(script(tables.map(Option::unwrap)));
 }
 
@@ -129,7 +137,7 @@ fn node_of_kubernetes() {
         control_ports: vec![2379, 2380, 6443],
     };
     let state = NetworkState { host: Some(HOST), nodes: Some(nodes), ..NetworkState::default() };
-    insta::assert_snapshot!(script(networks(BRIDGE, &ranges(), &state)));
+    insta::assert_snapshot!(script(networks(BRIDGE, &ranges(), &state, true).map(Option::unwrap)));
 }
 
 #[test]
@@ -147,7 +155,7 @@ fn node_beside_an_old_network_and_gateway_to_services() {
         services: Some(services),
         ..NetworkState::default()
     };
-    insta::assert_snapshot!(script(networks(BRIDGE, &ranges(), &state)));
+    insta::assert_snapshot!(script(networks(BRIDGE, &ranges(), &state, true).map(Option::unwrap)));
 }
 
 #[test]
@@ -168,5 +176,9 @@ fn host_on_a_trusted_network() {
         vxlan(BRIDGE, 6784, &cards, &[peer], &owned, Some((&card, &ranges))),
         plain_routes(ends, &[hop]),
     ];
+    use weft_layout::rules::{LATCH, NAT, NETWORKS, POLICIES, PORTS, VXLAN};
+    let fixed = [LATCH, NAT, NETWORKS, POLICIES, PORTS, VXLAN].map(|table| table.hooks.len());
+    let of_routes = script([tables[1].clone()]).matches(" hook ").count();
+    assert!(fixed.iter().sum::<usize>() + of_routes <= 24, "decision 55 limits the base chains");
     insta::assert_snapshot!(script(tables));
 }

@@ -5,24 +5,19 @@ use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd;
 
 use netlink_packet_route::RouteNetlinkMessage as Message;
-use netlink_packet_route::tc::{
-    TcAction, TcActionAttribute, TcActionMirrorOption, TcActionOption, TcActionType, TcAttribute,
-    TcFilterU32Option, TcHandle, TcMessage, TcMirror, TcMirrorActionType, TcOption, TcU32Key,
-    TcU32Selector, TcU32SelectorFlags,
-};
+use netlink_packet_route::tc::TcMirrorActionType::IngressRedir;
 use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_ROUTE;
 use nix::errno::Errno;
 use nix::net::if_::if_nametoindex;
 use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrStorage, sockopt};
 use rtnetlink::LinkUnspec;
-use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST};
 use weft_api::publish::PortProtocol;
 use weft_layout::Mac;
 use weft_netio::tap::{Tap, VNET_HEADER_LEN};
 
 use super::probe::{Probe, datagram};
-use crate::netfilter::netlink::first_error;
+use crate::tc;
 
 /// The beginning of the names of the TAPs.
 const PREFIX: &str = "weft-t-";
@@ -46,20 +41,20 @@ impl Injector {
         let (index, target) = (if_nametoindex(&*name)?, if_nametoindex(interface)?);
         // The TAP decides whether a frame is addressed to this host.
         let link = LinkUnspec::new_with_index(index).address(to.octets().into()).mtu(MTU).up();
-        let mut queue = TcMessage::with_index(index.cast_signed());
-        (queue.header.parent, queue.header.handle) = (TcHandle::INGRESS, INGRESS);
-        queue.attributes.push(TcAttribute::Kind("ingress".to_owned()));
         let netlink = Socket::new(NETLINK_ROUTE)?;
         for (request, action) in [
             (Message::SetLink(link.build()), "cannot configure a TAP"),
-            (Message::NewQueueDiscipline(queue), "the kernel needs sch_ingress"),
-            (redirection(index, target), "the kernel needs cls_u32 and act_mirred"),
+            (
+                Message::NewQueueDiscipline(tc::queue(index, "ingress")),
+                "the kernel needs sch_ingress",
+            ),
+            (
+                tc::redirection(index, 0, IngressRedir, target),
+                "the kernel needs cls_u32 and act_mirred",
+            ),
         ] {
-            netlink
-                .send(&crate::dump::encode(request, NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE), 0)?;
-            if let Some(error) = first_error(&netlink.recv_from_full()?.0) {
-                return Err(io::Error::other(format!("{action}: {error}")));
-            }
+            tc::create(&netlink, request)
+                .map_err(|error| io::Error::other(format!("{action}: {error}")))?;
         }
         Ok(Self(tap))
     }
@@ -67,35 +62,6 @@ impl Injector {
     pub(super) fn send(&self, frame: &[u8]) -> io::Result<()> {
         self.0.send(&[&[0; VNET_HEADER_LEN], frame].concat()).map(drop)
     }
-}
-
-/// The handle of the ingress qdisc.
-const INGRESS: TcHandle = TcHandle { major: 0xffff, minor: 0 };
-
-/// Returns the request for a filter that passes all frames of one interface to the ingress of another.
-fn redirection(from: u32, to: u32) -> Message {
-    const ALL_PROTOCOLS: u16 = 3;
-    let mut selector = TcU32Selector::default();
-    (selector.flags, selector.nkeys) = (TcU32SelectorFlags::Terminal, 1);
-    selector.keys.push(TcU32Key::default());
-    let mut mirror = TcMirror::default();
-    mirror.generic.action = TcActionType::Stolen;
-    (mirror.eaction, mirror.ifindex) = (TcMirrorActionType::IngressRedir, to);
-    let mut action = TcAction::default();
-    action.attributes = vec![
-        TcActionAttribute::Kind("mirred".to_owned()),
-        TcActionAttribute::Options(vec![TcActionOption::Mirror(TcActionMirrorOption::Parms(
-            mirror,
-        ))]),
-    ];
-    let options = [TcFilterU32Option::Selector(selector), TcFilterU32Option::Action(vec![action])];
-    let mut filter = TcMessage::with_index(from.cast_signed());
-    (filter.header.parent, filter.header.info) = (INGRESS, ALL_PROTOCOLS.to_be().into());
-    filter.attributes = vec![
-        TcAttribute::Kind("u32".to_owned()),
-        TcAttribute::Options(options.map(TcOption::U32).into()),
-    ];
-    Message::NewTrafficFilter(filter)
 }
 
 /// Sends one packet with this priority from a socket of the host. A rule must turn it into the probe.

@@ -19,6 +19,8 @@ pub(super) enum Place<'a> {
     Forward(Direction),
     /// Those from a Pod to the host of this node.
     OwnNode(Option<&'a str>),
+    /// Those that the host has translated to a Pod of any node.
+    Sender,
 }
 
 impl Place<'_> {
@@ -26,11 +28,8 @@ impl Place<'_> {
         match self {
             Self::Forward(direction) => direction,
             Self::OwnNode(_) => Direction::Egress,
+            Self::Sender => Direction::Ingress,
         }
-    }
-
-    pub(super) const fn is_own_node(self) -> bool {
-        matches!(self, Self::OwnNode(_))
     }
 }
 
@@ -56,18 +55,16 @@ impl<'a> Compiler<'a> {
         place: Place<'_>,
     ) -> Vec<Vec<Match>> {
         let (fixed, named) = ports(rule);
-        let direction = match place {
-            Place::Forward(direction) => direction,
+        let whose = match place {
+            Place::Forward(Direction::Ingress) => Named::Local,
+            Place::Forward(Direction::Egress) | Place::Sender => Named::Everywhere,
             Place::OwnNode(node) => return self.own_node_conditions(rule, &fixed, node),
         };
+        let direction = place.direction();
         let mut conditions = Vec::new();
         if rule.peers.is_empty() {
             conditions.extend(fixed.iter().map(|port| port.iter().cloned().collect()));
             for (name, protocol) in &named {
-                let whose = match direction {
-                    Direction::Ingress => Named::Local,
-                    Direction::Egress => Named::Everywhere,
-                };
                 for &keys in destinations(direction) {
                     conditions.push(vec![self.named(&whose, name, protocol, keys)]);
                 }
@@ -107,7 +104,7 @@ impl<'a> Compiler<'a> {
                     match (direction, scope) {
                         (Direction::Ingress, _) => {
                             for keys in [Keys::Addresses(family), Keys::Receivers] {
-                                let port = self.named(&Named::Local, name, protocol, keys);
+                                let port = self.named(&whose, name, protocol, keys);
                                 conditions.push(address.iter().cloned().chain([port]).collect());
                             }
                         }

@@ -136,6 +136,7 @@ impl<R> Table<R> {
                     let Some(set) = self.sets.get_mut(set) else { continue };
                     elements.iter().for_each(|(key, _)| drop(set.elements.remove(key)));
                 }
+                Command::AddSet(set, kind) => self.add_set(set, kind, []),
                 Command::DeleteSet(set) => drop(self.sets.remove(set)),
                 _ => {}
             }

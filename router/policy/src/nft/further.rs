@@ -9,7 +9,9 @@ use weft_layout::rules::FamilyWords;
 
 use super::policies::{UNTRACKED, map_name};
 use super::tiers::{TO_HOST, host_map};
-use super::{Action, BASE, End, Key, Line, Match, OUTPUT, Port, Ruleset, Table, Value, networks};
+use super::{
+    Action, End, JUDGE, Key, Line, Match, OUTPUT, Port, Ruleset, Stage, Table, Value, networks,
+};
 use crate::{Direction, Family};
 
 fn prefixes(ports: &BTreeMap<String, Port>) -> impl Iterator<Item = (&String, &Port, IpNet)> {
@@ -83,15 +85,22 @@ impl Ruleset {
                 }
             }
         }
-        self.append(BASE, lines);
+        self.append(JUDGE, lines);
         for (_, port, prefix) in prefixes(ports) {
             if let Some(jump) = self.jump_of(port, host_map) {
                 let jump = Line::new(vec![Match::Prefix(End::Source, prefix)], jump);
                 self.append(TO_HOST, [untracked(End::Source, prefix), jump]);
-                self.append(OUTPUT, [untracked(End::Destination, prefix)]);
+                self.add(OUTPUT, Stage::Ending, [untracked(End::Destination, prefix)]);
             }
         }
         self
+    }
+
+    /// Returns whether a policy applies to the Pod at a port in a direction, or its networks confine it.
+    pub fn restricts(&self, port: &Port, direction: Direction) -> bool {
+        let of_networks =
+            || self.jump_of(port, |family| networks::map_name(Direction::Egress, family));
+        self.jump_of(port, |family| map_name(direction, family)).or_else(of_networks).is_some()
     }
 
     /// Returns the jump that a map has for the Pod at a port.

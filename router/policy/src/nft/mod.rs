@@ -4,8 +4,10 @@
 //! | module | content |
 //! |---|---|
 //! | `policies` | the table of policies: [`Ruleset::compile`] makes it from a [`crate::Cluster`] |
+//! | `hooks` | its base chains |
 //! | `conditions` | the matches and sets for the peers and ports of a rule |
 //! | `tiers` | its rules for ClusterNetworkPolicies |
+//! | `senders` | applies their denials before a translation hides the sender |
 //! | `shortcuts` | saves look-ups in their long chains |
 //! | `networks` | its rules that keep the networks of containers apart |
 //! | `outside` | its rules for packets from the host's other interfaces |
@@ -20,6 +22,7 @@
 mod conditions;
 mod excerpt;
 mod further;
+mod hooks;
 mod interpret;
 mod networks;
 mod outside;
@@ -28,6 +31,7 @@ mod ports;
 mod prefixes;
 mod rule;
 mod selections;
+mod senders;
 mod shortcuts;
 mod table;
 mod tiers;
@@ -36,20 +40,22 @@ mod tighten;
 pub use excerpt::changed_ports;
 pub use interpret::{Packet, PacketState, PacketVerdict, Payload};
 pub use outside::{ENDING, Gateway};
-pub use ports::{PROBED, Port, ports, without_kernel_paths};
+pub use ports::{PROBED, Port, ports, without_kernel_paths, without_rewrites};
 pub(crate) use prefixes::of as prefixes_of;
-pub use rule::{Action, End, Keys, Line, Match};
+pub use rule::{Action, End, Keys, Line, Match, Stage};
 pub use selections::Selections;
 pub use table::{Command, Elements, Key, Set, Table, Transaction, Value};
 pub use tighten::Tightening;
 pub use weft_layout::rules::{FORMER, POLICIES, PORTS, TableFamily, TableId};
 
-/// The base chain.
-const BASE: &str = "forward";
-/// The base chain for packets to the host. It exists while the host has an address in the mesh, or together with [`OUTPUT`].
-const INPUT: &str = "input";
-/// The base chain for packets from the host. It exists while a policy can keep a Pod from its own node.
+/// The base chain for forwarded packets.
+pub const BASE: &str = "forward";
+/// The base chain for packets to the host. It exists while it has rules.
+pub const INPUT: &str = "input";
+/// The base chain for packets from the host, and from IPVS. It exists while a Pod can be isolated.
 const OUTPUT: &str = "output";
+/// The chain that judges a new connection, on whichever way it has come.
+const JUDGE: &str = "judge";
 /// The chain that counts and drops the daemon's test packets. Its first rule is for IPv4, and its second for IPv6.
 pub const ARRIVED: &str = "arrived";
 

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 
 use super::policies::{Compiler, FAMILIES, addresses, digit, hash, other_end, own_end, type_of};
 use super::selections::Scope;
-use super::{Action, Key, Keys, Line, Match, Value, pod_number};
+use super::tiers::TO_HOST;
+use super::{Action, End, Key, Keys, Line, Match, Value, pod_number};
 use crate::{Direction, Family, MeshAddresses, Pod, Selector};
 
 /// The reason for the drops, and its text for `weft policy drops`.
@@ -13,6 +14,9 @@ pub(super) const REASON: (&str, &str) = ("network", "the two ends share no netwo
 
 /// The map from receivers of broadcast and multicast packets to the chains for their networks.
 pub(super) const RECEIVERS: &str = "network_receivers";
+
+/// The chain for the packets of internal Pods to the host.
+const FROM_INTERNAL: &str = "from_internal";
 
 /// The properties of a Pod on which its chain depends.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,7 +31,7 @@ pub(super) fn map_name(direction: Direction, family: Family) -> String {
     format!("network_{}{}", direction.as_str(), digit(family))
 }
 
-/// Returns the lines of the base chain that lead a new connection to these chains.
+/// Returns the lines that lead a new connection to these chains.
 pub(super) fn lookups() -> impl Iterator<Item = Line> {
     [Direction::Egress, Direction::Ingress].into_iter().flat_map(|direction| {
         FAMILIES.map(|family| {
@@ -56,6 +60,27 @@ impl Compiler<'_> {
                 }
             }
         }
+        self.refuse_foreign_internal_pods();
+    }
+
+    /// Keeps the broadcasts of other nodes' internal Pods from this host. Their own node must let them go to the members.
+    fn refuse_foreign_internal_pods(&mut self) {
+        self.guard_host();
+        for family in FAMILIES {
+            let own = format!("own_internal{}", digit(family));
+            let local = self.pods.local.iter().filter(|pod| pod.is_internal());
+            let keys = local.flat_map(|pod| addresses(pod, family)).map(Key::Address);
+            self.ruleset.add_set(&own, type_of(Keys::Addresses(family)), keys);
+            let all = self.set_of(format!("internal{}", digit(family)), family, Pod::is_internal);
+            let line =
+                |set, action| Line::new(vec![Match::Address(End::Source, family, set)], action);
+            self.ruleset.append(
+                FROM_INTERNAL,
+                [line(own, Action::Return), line(all, Action::Drop(REASON.0))],
+            );
+        }
+        self.ruleset
+            .append(TO_HOST, [Line::new(Vec::new(), Action::Jump(FROM_INTERNAL.to_owned()))]);
     }
 
     fn add_member(&mut self, direction: Direction, pod: &Pod, mesh: &MeshAddresses) {
@@ -117,7 +142,12 @@ impl Compiler<'_> {
     }
 
     /// Creates the set with the addresses of the Pods for which `is_in` returns true, and returns its name.
-    fn set_of(&mut self, name: String, family: Family, is_in: impl Fn(&Pod) -> bool) -> String {
+    pub(super) fn set_of(
+        &mut self,
+        name: String,
+        family: Family,
+        is_in: impl Fn(&Pod) -> bool,
+    ) -> String {
         if !self.ruleset.sets.contains_key(&name) {
             let everywhere = Scope { own: None, namespaces: None, pods: &Selector::default() };
             let keys_of = |pod: &Pod| match is_in(pod) {

@@ -12,7 +12,7 @@ use weft_layout::rules::FamilyWords;
 
 use super::policies::isolated_name;
 use super::tiers::TO_HOST;
-use super::{ARRIVED, BASE, INPUT, Key, Line, Match, OUTPUT, Ruleset};
+use super::{ARRIVED, BASE, INPUT, Key, Line, Match, OUTPUT, Ruleset, Stage};
 use crate::Family;
 
 /// The reasons for drops: the suffix of the chain that drops the packet, and the text for `weft policy drops`.
@@ -51,7 +51,7 @@ impl Ruleset {
         let (mut input, mut admit) = (Vec::new(), Vec::new());
         for address in &gateway.addresses {
             let ip = FamilyWords::of(*address).ip;
-            input.push(format!("{ip} daddr {address} {foreign} iifname != \"lo\" goto admit"));
+            input.push(format!("{ip} daddr {address} {foreign} iifname != \"lo\" jump admit"));
         }
         for range in ranges.iter().map(IpNet::trunc) {
             let (FamilyWords { ip, address_type, .. }, family) =
@@ -83,27 +83,41 @@ impl Ruleset {
         }
         admit.push("goto drop_unexposed".to_owned());
 
-        // This comes before established flows, which connection tracking recognises by their addresses alone.
         for name in [BASE, TO_HOST, OUTPUT] {
             let ending = format!("ct status & {ENDING:#x} != 0 jump ending");
-            self.chains
-                .get_mut(name)
-                .into_iter()
-                .for_each(|it| it.insert(0, ending.clone().into()));
+            self.add(name, Stage::Ending, self.chains.contains_key(name).then_some(ending));
         }
-        self.chain(BASE).insert(0, format!("{foreign} jump from_outside").into());
-        // Nearly all packets end here. Those for a receiver have a priority.
+        self.add(BASE, Stage::Origin, [format!("{foreign} jump from_outside")]);
+        // Packets for a receiver have a priority.
         let usual = format!("ct state established ct status & {ENDING:#x} == 0 meta priority none");
-        self.chain(BASE).insert(0, format!("{usual} iifname \"{bridge}\" accept").into());
+        self.add(BASE, Stage::Usual, [format!("{usual} iifname \"{bridge}\" accept")]);
+        // The packets of VXLAN are not tracked. The table at the ports gives them this priority.
+        let own = [
+            format!("ct state established ct status & {ENDING:#x} == 0 accept"),
+            "meta priority 1a7f:10 accept".to_owned(),
+        ];
+        if self.chains.contains_key(OUTPUT) {
+            self.add(OUTPUT, Stage::Usual, own);
+        }
         self.append("from_outside", forwarded);
         self.append("admit", admit);
         let ending = |side| format!("{side} \"{bridge}\" meta l4proto 17 counter drop");
         self.append("ending", ["iifname", "oifname"].map(ending));
         if !gateway.addresses.is_empty() {
             let from_test_port = format!("iifname \"{bridge}\" ether saddr {CHECK_MAC}");
-            let test = |family| format!("{from_test_port} meta nfproto {family} counter drop");
+            let test = |family| format!("meta nfproto {family} counter drop");
             self.append(ARRIVED, ["ipv4", "ipv6"].map(test));
-            self.append(INPUT, input);
+            // Published ports need `route_localnet`, which lets Pods reach these addresses, and outlasts the ports.
+            input.push(format!("ip daddr 127.0.0.0/8 iifname \"{bridge}\" jump loopback"));
+            let guard = ["ct direction reply return", "ct status dnat return", "counter drop"];
+            self.append("loopback", guard.map(str::to_owned));
+            let unrelated =
+                ranges.iter().filter(|range| range.addr().is_ipv4()).map(IpNet::trunc).map(
+                    |range| format!("{foreign} ip saddr != {range} ip daddr != {range} accept"),
+                );
+            self.add(INPUT, Stage::Usual, unrelated);
+            self.add(INPUT, Stage::Origin, input);
+            self.add(INPUT, Stage::Admitted, [format!("{from_test_port} goto {ARRIVED}")]);
         }
         for (reason, _) in REASONS {
             self.append(&format!("drop_{reason}"), ["counter drop".to_owned()]);

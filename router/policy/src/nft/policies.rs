@@ -7,14 +7,14 @@ use sha2::{Digest, Sha256};
 use super::conditions::Place;
 use super::selections::{Selections, Update};
 use super::{
-    Action, BASE, End, Key, Keys, Line, Match, POLICIES, Ruleset, Value, networks, pod_number,
+    Action, End, JUDGE, Key, Keys, Line, Match, POLICIES, Ruleset, Value, networks, pod_number,
 };
 use crate::{Cluster, Direction, Family, NetworkPolicy, Pod, PolicyRef, Tier, TierPolicy};
 
 /// Both address families.
 pub(super) const FAMILIES: [Family; 2] = [Family::V4, Family::V6];
 /// The map from receivers of broadcast and multicast packets to the classes of their ingress.
-const RECEIVERS: &str = "receivers";
+pub(super) const RECEIVERS: &str = "receivers";
 /// The longest comment of a rule. The kernel stores 128 bytes with the terminating zero.
 const COMMENT_MAX: usize = 127;
 /// The length of a hash in a name: 128 bits, so that no one can construct two selectors with the same name.
@@ -41,12 +41,14 @@ impl Ruleset {
             pods: Update::new(&mut before, cluster, is_local),
             ruleset: Self::new(&POLICIES),
         };
-        compiler.base(bridge);
+        compiler.judge();
         for direction in [Direction::Egress, Direction::Ingress] {
             compiler.members(direction);
         }
         compiler.own_node();
         cluster.mesh.iter().for_each(|mesh| compiler.networks(mesh));
+        compiler.senders();
+        compiler.hooks(bridge);
         *selections = compiler.pods.next;
         compiler.ruleset
     }
@@ -92,20 +94,13 @@ impl<'a> Class<'a> {
 }
 
 impl<'a> Compiler<'a> {
-    fn base(&mut self, bridge: &str) {
+    /// Creates the chain [`JUDGE`], with empty maps.
+    fn judge(&mut self) {
         let line = |matches, action, comment: &str| Line {
             comment: comment.to_owned(),
             ..Line::new(matches, action)
         };
-        let elsewhere = vec![Match::NotFrom(bridge.to_owned()), Match::NotTo(bridge.to_owned())];
-        let mut lines = vec![
-            line(Vec::new(), Action::LookupReceiver(RECEIVERS.to_owned()), ""),
-            line(vec![Match::Established], Action::Accept, "established"),
-            line(elsewhere, Action::Accept, "not a Pod's"),
-            line(vec![Match::RelatedError], Action::Accept, "ICMP errors"),
-            line(vec![Match::NeighbourDiscovery], Action::Accept, "neighbour discovery"),
-            line(vec![Match::Igmp], Action::Accept, "IGMP"),
-        ];
+        let mut lines = Vec::new();
         self.ruleset.add_set(RECEIVERS, &format!("{} : verdict", type_of(Keys::Receivers)), []);
         for family in FAMILIES {
             // A connection that was cut must not be resumed from its other end.
@@ -119,10 +114,6 @@ impl<'a> Compiler<'a> {
             self.ruleset.add_set(&isolated_name(family), type_of(Keys::Addresses(family)), []);
         }
         if self.cluster.mesh.is_some() {
-            lines.insert(
-                0,
-                line(Vec::new(), Action::LookupReceiver(networks::RECEIVERS.into()), ""),
-            );
             lines.extend(networks::lookups());
         }
         for direction in [Direction::Egress, Direction::Ingress] {
@@ -134,7 +125,7 @@ impl<'a> Compiler<'a> {
                 lines.push(line(Vec::new(), action, ""));
             }
         }
-        self.ruleset.chains.insert(BASE.to_owned(), lines);
+        self.ruleset.chains.insert(JUDGE.to_owned(), lines);
         for reason in [Direction::Ingress.as_str(), Direction::Egress.as_str(), UNTRACKED] {
             self.ruleset
                 .chains
@@ -168,7 +159,7 @@ impl<'a> Compiler<'a> {
     /// Creates the chain of a class and returns its name.
     pub(super) fn chain(&mut self, place: Place<'a>, class: &Class<'a>) -> String {
         let prefix = match place {
-            Place::Forward(Direction::Ingress) => "in",
+            Place::Forward(Direction::Ingress) | Place::Sender => "in",
             Place::Forward(Direction::Egress) => "out",
             Place::OwnNode(_) => "host",
         };

@@ -5,7 +5,7 @@
 //! Pod's address. Their other frames are checked only on their way to a Pod's port.
 //!
 //! `nft` 0.9.8 and later can read the rules. For this reason, raw payload (`@th`) is never part of a concatenation, and
-//! EtherTypes that old versions cannot name are numbers.
+//! EtherTypes that old versions cannot name are numbers. So is ICMPv6, whose name needs `/etc/protocols`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -33,6 +33,8 @@ pub struct Port {
     pub external: bool,
     /// Whether the interface is known to be Weft's veth, so that no other port may claim the addresses.
     pub is_wired: bool,
+    /// Whether further CNI plugins may configure the interface after Weft's.
+    pub is_chained: bool,
 }
 
 /// Returns the content of the table for these ports, by the names of their interfaces. Other interfaces with the name of a
@@ -92,6 +94,16 @@ pub fn ports(ports: &BTreeMap<String, Port>) -> Table<String> {
 #[must_use]
 pub fn without_kernel_paths(mut table: Table<String>) -> Table<String> {
     table.chains.remove("to_nodes");
+    table
+}
+
+/// Removes the rules that change frames from that table. Only plain routes need them, and Pods of other software.
+#[must_use]
+pub fn without_rewrites(mut table: Table<String>) -> Table<String> {
+    table
+        .chains
+        .values_mut()
+        .for_each(|rules| rules.retain(|rule| !rule.contains("ether daddr set")));
     table
 }
 
@@ -190,7 +202,7 @@ const CHAINS: [(&str, &[&str]); 24] = [
         &[
             "iifname != @probed goto from_unprobed",
             "ether daddr set ip6 daddr map @actual6",
-            "ip6 nexthdr != { tcp, udp, ipv6-icmp } goto check_extended",
+            "ip6 nexthdr != { tcp, udp, 58 } goto check_extended",
         ],
     ),
     (
@@ -211,7 +223,7 @@ const CHAINS: [(&str, &[&str]); 24] = [
             "frag frag-off != 0 accept",
             "icmpv6 type { nd-router-solicit, nd-neighbor-solicit, nd-neighbor-advert } goto drop_nd",
             "icmpv6 type != 255 accept",
-            "meta l4proto != { ipv6-icmp, 255 } accept",
+            "meta l4proto != { 58, 255 } accept",
             "goto drop_header",
         ],
     ),
@@ -222,16 +234,16 @@ const CHAINS: [(&str, &[&str]); 24] = [
             r#"oifname "weft-*" iifname "wv*" meta protocol ip accept"#,
             "oifname . ether daddr . ip daddr @ipv4 accept",
             "ip6 nexthdr { tcp, udp } oifname . ether daddr . ip6 daddr @ipv6 accept",
-            r#"iifname "wv*" meta l4proto ipv6-icmp jump check_icmpv6"#,
+            r#"iifname "wv*" meta l4proto 58 jump check_icmpv6"#,
             r#"oifname "wv*" goto receive"#,
-            // On Kubernetes, the TAP is in hairpin mode for the connections with `NODE_MARK`.
-            r#"iifname "weft-tap" oifname "weft-tap" meta mark & 0xff != 0x20 drop"#,
+            // On Kubernetes, the TAP is in hairpin mode for the packets on `Way::Node`.
+            r#"iifname "weft-tap" oifname "weft-tap" meta mark & 0xfb000000 != 0x62000000 drop"#,
             // Over VXLAN, other nodes reach only the Pods and the host. The TAP gets their probes.
             r#"iifname "weft-vxlan*" oifname "weft-*" ether type != 0x88b5 counter drop"#,
             r#"iifname "weft-tap" oifname "weft-*" oifname != "weft-check" update @probed { oifname }"#,
         ],
     ),
-    ("to_host", &[r#"iifname "wv*" meta l4proto ipv6-icmp jump check_icmpv6"#]),
+    ("to_host", &[r#"iifname "wv*" meta l4proto 58 jump check_icmpv6"#]),
     (
         "to_nodes",
         &[
@@ -313,7 +325,7 @@ const CHAINS: [(&str, &[&str]); 24] = [
             "ip6 saddr != :: iifname . ether saddr . ip6 saddr != @ipv6 goto drop_ipv6",
             "meta pkttype { broadcast, multicast } jump limit_groups",
             "frag frag-off != 0 accept",
-            "meta l4proto ipv6-icmp goto check_icmpv6",
+            "meta l4proto 58 goto check_icmpv6",
             "udp sport 547 goto drop_dhcp",
             // The protocol is known only if the chain of headers is complete.
             "meta l4proto != 255 accept",
@@ -412,6 +424,7 @@ mod tests {
                 addresses: addresses.into(),
                 external: false,
                 is_wired: true,
+                is_chained: false,
             },
         )]);
         let [none, one] = [BTreeMap::new(), one].map(|of| ports(&of));

@@ -8,6 +8,8 @@ use crate::{Family, Protocol};
 /// the action.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Line {
+    /// Its place in a base chain.
+    pub stage: Stage,
     /// The conditions.
     pub matches: Vec<Match>,
     /// Whether it has a counter.
@@ -18,6 +20,25 @@ pub struct Line {
     pub comment: String,
     /// The policies that the counter belongs to, as `namespace/name`. The namespace of a ClusterNetworkPolicy is empty.
     pub policies: Vec<String>,
+}
+
+/// The parts of a base chain, in their order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Stage {
+    /// Accepts the packets that need no check, which are nearly all.
+    Usual,
+    /// Checks the packets from other interfaces. Connection tracking knows a flow by its addresses alone.
+    Origin,
+    /// Drops the flows that the daemon has ended.
+    Ending,
+    /// Judges each copy of a packet with several receivers. Connection tracking has one entry for all.
+    Copies,
+    /// Accepts the packets of admitted connections, and those to which no policy applies.
+    Exempt,
+    /// Judges a new connection.
+    Verdict,
+    /// Observes or redirects what was admitted.
+    Admitted,
 }
 
 /// A condition.
@@ -108,7 +129,8 @@ impl Match {
 impl Line {
     /// Creates a line without counter and comment.
     pub fn new(matches: Vec<Match>, action: Action) -> Self {
-        Self { matches, counted: false, action, comment: String::new(), policies: Vec::new() }
+        let (comment, policies) = (String::new(), Vec::new());
+        Self { stage: Stage::Verdict, matches, counted: false, action, comment, policies }
     }
 }
 

@@ -155,6 +155,27 @@ impl<R> Table<R> {
     pub fn append(&mut self, chain: &str, rules: impl IntoIterator<Item: Into<R>>) {
         self.chain(chain).extend(rules.into_iter().map(Into::into));
     }
+
+    /// Adds the sets of another part of the table, and appends its rules.
+    pub fn merge(&mut self, part: Self) {
+        self.sets.extend(part.sets);
+        part.chains.into_iter().for_each(|(chain, rules)| self.append(&chain, rules));
+    }
+}
+
+impl Table<String> {
+    /// Lets each base chain call its [stages](weft_layout::rules::Hook::stages).
+    #[must_use]
+    pub fn linked(mut self) -> Self {
+        for hook in self.id.hooks {
+            let stages = hook.stages.iter().filter(|stage| self.chains.contains_key(**stage));
+            let jumps: Vec<_> = stages.map(|stage| format!("jump {stage}")).collect();
+            if !jumps.is_empty() {
+                self.chain(hook.chain).splice(..0, jumps);
+            }
+        }
+        self
+    }
 }
 
 impl<R: fmt::Display + PartialEq> Table<R> {

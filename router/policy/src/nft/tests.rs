@@ -78,7 +78,7 @@ fn maps_are_empty_without_policies() {
     let mut cluster = example();
     Arc::make_mut(&mut cluster.policies).clear();
     let ruleset = compile(&cluster);
-    let chains = ["drop_egress", "drop_ingress", "drop_untracked", "forward"];
+    let chains = ["drop_egress", "drop_ingress", "drop_untracked", "forward", "judge"];
     assert_eq!(ruleset.chains.keys().collect::<Vec<_>>(), chains);
     let sets =
         ["egress4", "egress6", "ingress4", "ingress6", "isolated4", "isolated6", "receivers"];
@@ -89,8 +89,8 @@ fn maps_are_empty_without_policies() {
 #[test]
 fn pods_with_equal_policies_share_a_chain() {
     let ruleset = compile(&example());
-    // The chains are those without policies, one for the egress of both web Pods, and one for the ingress of db.
-    assert_eq!(ruleset.chains.len(), 4 + 2);
+    // The chains are those without policies, `output`, one for the egress of both web Pods, and one for the ingress of db.
+    assert_eq!(ruleset.chains.len(), 5 + 3);
     let egress = &ruleset.sets["egress4"].elements;
     assert_eq!(egress.len(), 2);
     assert_eq!(egress.values().collect::<BTreeSet<_>>().len(), 1);
@@ -360,7 +360,7 @@ fn c5_established_connection_continues_until_it_is_cut() {
     // A connection that was cut is no longer tracked. If either end is isolated, its next segment is dropped before the
     // classes of the Pods are evaluated, so that it does not count as a new connection.
     let ruleset = compile(&cluster);
-    let midway: Vec<_> = ruleset.chains["forward"]
+    let midway: Vec<_> = ruleset.chains[JUDGE]
         .iter()
         .filter(|line| line.action == Action::Drop("untracked"))
         .filter_map(|line| match &line.matches[..] {

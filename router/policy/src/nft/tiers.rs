@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::conditions::Place;
+use super::hooks::exemptions;
 use super::policies::{Class, Compiler, FAMILIES, UNTRACKED, comment, digit, other_end, type_of};
 use super::selections::Scope;
-use super::{Action, End, INPUT, Key, Keys, Line, Match, OUTPUT, Value};
+use super::{Action, End, INPUT, Key, Keys, Line, Match, OUTPUT, Stage, Value};
 use crate::{Direction, Family, MeshAddresses, Selector, TierAction, TierPolicy};
 
-/// The chain for packets to the host. It exists while a policy can keep a Pod from its own node.
+/// The chain for packets to the host. It exists while a policy or a network can keep a Pod from it.
 pub(super) const TO_HOST: &str = "to_host";
 
 /// Returns the name of the map from the addresses of this node's Pods to the chains for their own node.
@@ -25,7 +26,8 @@ impl<'a> Compiler<'a> {
         pass: &Action,
     ) -> Vec<Line> {
         let (direction, mut lines) = (place.direction(), Vec::new());
-        let mut mesh = self.cluster.tiers.mesh.as_deref().filter(|_| !place.is_own_node());
+        let mut mesh =
+            self.cluster.tiers.mesh.as_deref().filter(|_| !matches!(place, Place::OwnNode(_)));
         for policy in policies {
             for (index, rule) in policy.rules(direction).iter().enumerate() {
                 if let Some(mesh) = mesh.take_if(|_| rule.needs_known_peers()) {
@@ -90,7 +92,7 @@ impl<'a> Compiler<'a> {
     }
 
     /// Creates the chain that drops a packet if its other end is an unknown address of the mesh, and returns its name.
-    fn unknown(&mut self, direction: Direction, mesh: &MeshAddresses) -> String {
+    pub(super) fn unknown(&mut self, direction: Direction, mesh: &MeshAddresses) -> String {
         let (name, other) = (format!("unknown_{}", direction.as_str()), other_end(direction));
         if self.ruleset.chains.contains_key(&name) {
             return name;
@@ -110,6 +112,20 @@ impl<'a> Compiler<'a> {
         name
     }
 
+    /// Creates the chain [`TO_HOST`], unless it exists.
+    pub(super) fn guard_host(&mut self) {
+        if self.ruleset.chains.contains_key(TO_HOST) {
+            return;
+        }
+        // The resets for the host's own segments have the Pod's address as their source.
+        let resets = "iifname \"lo\" ct state related meta l4proto 6 accept".to_owned();
+        self.ruleset.add(INPUT, Stage::Usual, [resets]);
+        let jump =
+            Line::new(vec![Match::NotFrom("lo".to_owned())], Action::Jump(TO_HOST.to_owned()));
+        self.ruleset.add(INPUT, Stage::Verdict, [jump]);
+        self.ruleset.add(TO_HOST, Stage::Exempt, exemptions(&Action::Return));
+    }
+
     /// Creates the rules for connections from Pods to their own node, if a policy can deny any.
     pub(super) fn own_node(&mut self) {
         let may_deny = |it: &TierPolicy| it.egress.iter().any(|rule| rule.may_deny_own_node());
@@ -124,16 +140,7 @@ impl<'a> Compiler<'a> {
                 Action::Drop(UNTRACKED),
             )
         };
-        let jump =
-            Line::new(vec![Match::NotFrom("lo".to_owned())], Action::Jump(TO_HOST.to_owned()));
-        // The resets for the host's own segments have the Pod's address as their source.
-        let resets = Line::from("iifname \"lo\" ct state related meta l4proto 6 accept".to_owned());
-        self.ruleset.append(INPUT, [jump, resets]);
-        let free =
-            [Match::Established, Match::RelatedError, Match::NeighbourDiscovery, Match::Igmp];
-        self.ruleset.append(TO_HOST, free.map(|it| Line::new(vec![it], Action::Return)));
-        // A connection that was cut must not be resumed from the host's end.
-        self.ruleset.append(OUTPUT, [Line::new(vec![Match::Established], Action::Accept)]);
+        self.guard_host();
         for family in FAMILIES {
             let kind = type_of(Keys::Addresses(family));
             self.ruleset.add_set(&guarded(family), kind, []);
@@ -141,7 +148,8 @@ impl<'a> Compiler<'a> {
             let lookup =
                 Line::new(Vec::new(), Action::Lookup(End::Source, family, host_map(family)));
             self.ruleset.append(TO_HOST, [untracked(End::Source, family), lookup]);
-            self.ruleset.append(OUTPUT, [untracked(End::Destination, family)]);
+            // A connection that was cut must not be resumed from the host's end.
+            self.ruleset.add(OUTPUT, Stage::Ending, [untracked(End::Destination, family)]);
         }
         let mut chains = BTreeMap::new();
         for pod in self.pods.local.clone() {

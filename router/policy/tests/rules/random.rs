@@ -42,13 +42,28 @@ fn ends(cluster: &Cluster, family: Family) -> Vec<(Endpoint<'_>, IpAddr)> {
     pods.chain(strangers).filter(|(_, address)| Family::of(*address) == family).collect()
 }
 
-/// Returns the expected verdict of the node, which evaluates only the ends that are its own Pods.
+/// Returns the expected verdict of the node, which evaluates the ends that are its own Pods, and the denials for
+/// connections that it translates.
 fn expected(cluster: &Cluster, connection: &Connection<'_>) -> PacketVerdict {
     let verdict = cluster.evaluate(connection);
     let here = |end: Endpoint<'_>| end.pod().is_some_and(is_local);
     let allowed = (!here(connection.source) || verdict.egress.allowed)
-        && (!here(connection.destination) || verdict.ingress.allowed);
+        && (!here(connection.destination) || verdict.ingress.allowed)
+        && !(connection.state == FlowState::Translated && may_be_denied(cluster, connection));
     if allowed { PacketVerdict::Passed } else { PacketVerdict::Dropped }
+}
+
+/// Returns whether a ClusterNetworkPolicy denies the destination's ingress, or might if that Pod were known.
+fn may_be_denied(cluster: &Cluster, connection: &Connection<'_>) -> bool {
+    let ingress = Cluster { mesh: None, ..cluster.clone() }.evaluate(connection).ingress;
+    let is_unknown = matches!((connection.destination, &cluster.tiers.mesh), (Endpoint::Address(address), Some(mesh))
+        if mesh.ranges.iter().any(|range| range.contains(&address)) && !mesh.hosts.contains(&address));
+    let mut rules = cluster.tiers.policies().iter().flat_map(|policy| &policy.ingress);
+    !ingress.allowed && ingress.rule().is_some()
+        || is_unknown
+            && connection.source.pod().is_some()
+            && connection.traffic != Traffic::Neighbour
+            && rules.any(|rule| rule.action != weft_policy::TierAction::Accept)
 }
 
 proptest! {

@@ -78,6 +78,11 @@ pub(super) async fn progress(State(commands): State<CommandSender>) -> ApiResult
     };
     let Json(before) = commands.call(read).await?;
     let failure = await_all(&commands, OPTIONAL_TIME).await.err().map(|error| error.0.message);
+    let tables =
+        |node: &mut Components, caller: Caller<_>| caller.send(Ok(node.enforcer.optional_tables()));
+    let Json(tables) = commands.call(tables).await?;
+    let is_late = failure.is_none() && timeout(OPTIONAL_TIME, tables.latch()).await.is_err();
+    let failure = failure.or(is_late.then(|| "its rules are still changing".to_owned()));
     // Putting records into force can cause new ones, as when a gateway gets its address.
     let Json(Progress { digest, pending }) = commands.call(read).await?;
     let changing = (before.digest != digest).then(|| "its records are still changing".to_owned());

@@ -81,7 +81,7 @@ impl Protections {
                 self.set(name, u8::from(!on));
                 // This chain stands in for the setting on hosts with published ports, and has a test of its own.
                 if name.ends_with("route_localnet") {
-                    script.push_str("flush chain inet weft_nat loopback\n");
+                    script.push_str("flush chain inet weft_policy loopback\n");
                 }
             }
             Protection::Policy

@@ -83,7 +83,8 @@ fn manual_lists_all_changes_and_a_purge_undoes_them() {
         1,
         "weft wait; weft route add 192.168.1.0/24; weft expose; weft exit add out --via host2 --label app=out; weft setup-cni
         docker network create -d weft --ipam-driver weft weft; docker network connect weft both
-        docker run -d --network weft --label app=out -p 8080:80 --stop-signal KILL busybox sleep 1000",
+        docker run -d --network weft --label app=out -p 8080:80 --stop-signal KILL busybox sleep 1000
+        echo '{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: p}, spec: {podSelector: {}}}' | weft policy apply -f -",
     );
     // The page has no number for published ports.
     let listed = [listed(), vec![("Ports".into(), "TCP 8080".into())]].concat();

@@ -18,7 +18,7 @@ use weft_api::problem::Problem;
 use weft_desired::evidence::Flows;
 use weft_desired::networks::Watched;
 use weft_desired::policy::PolicyState;
-use weft_layout::rules::{NAT, NETWORKS};
+use weft_layout::rules::NAT;
 use weft_layout::{CHECK_PORT, Mac, TAP_NAME};
 use weft_netio::tap::{Tap, VNET_HEADER_LEN};
 use weft_policy::nft::{ARRIVED, POLICIES};
@@ -271,10 +271,7 @@ impl Passage {
             PodTraffic::Outside => &NAT,
             PodTraffic::Forwarded(watched) => {
                 let place = tested(&state.networks).position(|it| *it == watched)?;
-                return compare::counters(&mut self.netlink, &NETWORKS, TESTS)
-                    .ok()?
-                    .get(place)
-                    .copied();
+                return compare::counters(&mut self.netlink, &NAT, TESTS).ok()?.get(place).copied();
             }
         };
         compare::counters(&mut self.netlink, table, ARRIVED).ok()?.get(family).copied()

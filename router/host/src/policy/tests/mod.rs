@@ -121,22 +121,21 @@ fn table_for_masquerading_of_an_earlier_daemon_is_removed() {
 
 #[test]
 #[ignore = "needs root"]
-fn replies_are_led_to_the_mesh_again_before_anything_is_translated() {
+fn all_tables_return_in_one_transaction() {
     alone(|| {
         let returns = vec!["192.168.2.0/24".parse().unwrap()];
         let host = Some("02:00:00:00:00:01".parse().unwrap());
         let networks = Arc::new(NetworkState { returns, host, ..NetworkState::default() });
         let mut kernel = kernel();
-        kernel.enforce(Arc::new(PolicyState { networks, ..PolicyState::default() })).unwrap();
+        let state = Arc::new(PolicyState { networks, ..PolicyState::default() });
+        kernel.enforce(state.clone()).unwrap();
         kernel.configure_host(&masquerading(&[]), &Default::default()).unwrap();
         nft("flush ruleset").unwrap();
         kernel.invalidate();
-        assert_eq!(kernel.restore_optional(), None);
-        // The kernel lists the tables in the order of their creation.
-        assert_eq!(
-            shell("nft list tables inet"),
-            "table inet weft_networks\ntable inet weft_nat\n"
-        );
+        let generation = || compare::generation(&mut Netfilter::default()).unwrap().unwrap();
+        let before = generation();
+        kernel.enforce(state).unwrap();
+        assert_eq!((shell("nft list tables").lines().count(), generation() - before), (4, 1));
     });
 }
 
@@ -215,6 +214,7 @@ fn idle_connections_of_the_pod_with_the_most_are_deleted() {
             addresses: [address(last)].into(),
             external: false,
             is_wired: true,
+            is_chained: false,
         };
         let ports = BTreeMap::from([("wv2".to_owned(), port(2)), ("wv3".to_owned(), port(3))]);
         let mut conntrack = Conntrack::default();

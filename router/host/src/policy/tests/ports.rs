@@ -27,6 +27,7 @@ fn port(last: u8) -> Port {
         addresses: addresses.into(),
         external: false,
         is_wired: true,
+        is_chained: false,
     }
 }
 

@@ -6,9 +6,9 @@
 
 use ipnet::IpNet;
 use weft_desired::networks::{NetworkState, NodeRoutes, OldNetwork, ServiceGateway};
-use weft_layout::rules::{DIVERTED_MARK, NODE_MARK};
+use weft_layout::marks::{BETWEEN_NODES, OWN_STREAM, Way};
 
-use super::{Builder, DIVERT, OWN_DIVERT, SOURCES};
+use super::{Builder, DIVERT, LEAVING, OWN_DIVERT, SOURCES, is_marked, mark_flow};
 
 const TO_NODES: &str = "to_nodes";
 
@@ -21,25 +21,19 @@ fn listed(ports: &[u16]) -> String {
     format!("{{ {} }}", Vec::from_iter(ports.iter().map(u16::to_string)).join(", "))
 }
 
-fn is_marked(kind: &str) -> String {
-    format!("{kind} mark & 0xff == {NODE_MARK:#x}")
-}
-
-fn mark(kind: &str) -> String {
-    format!("{kind} mark set {kind} mark & 0xffffff00 | {NODE_MARK:#x}")
+/// Returns the rule that sends the packets of marked connections on their way.
+fn follow_mark() -> String {
+    format!("{} {} return", is_marked(BETWEEN_NODES), Way::Node.statement())
 }
 
 /// Adds the rules. They must come before all others.
 pub(super) fn add(table: &mut Builder, bridge: &str, ranges: &[IpNet], state: &NetworkState) {
     if state.marks_for_nodes() {
         table.rule(DIVERT, format!("ct state new jump {NEW}"));
-        table.rule(MARK, mark("ct"));
-        table.rule(TO_NODES, format!("meta mark & 0xff != {NODE_MARK:#x} return"));
-        // VXLAN would pass the mark on to its own packet.
-        table.rule(TO_NODES, "meta mark set meta mark & 0xffffff00");
-        table.table.chains.entry(NEW.to_owned()).or_default();
+        table.rule(MARK, mark_flow(BETWEEN_NODES));
+        table.rule(LEAVING, format!("{} jump {TO_NODES}", Way::Node.condition()));
         state.old.iter().for_each(|it| add_old(table, bridge, ranges, it));
-        table.rule(DIVERT, format!("{} {} return", is_marked("ct"), mark("meta")));
+        table.rule(DIVERT, follow_mark());
     }
     state.nodes.iter().for_each(|it| add_nodes(table, bridge, ranges, it));
     state.services.iter().for_each(|it| add_services(table, bridge, ranges, it));
@@ -80,8 +74,8 @@ fn add_services(table: &mut Builder, bridge: &str, ranges: &[IpNet], services: &
 fn add_nodes(table: &mut Builder, bridge: &str, ranges: &[IpNet], nodes: &NodeRoutes) {
     let (from, to) = (format!("iifname \"{bridge}\""), format!("oifname \"{bridge}\""));
     table.rule(OWN_DIVERT, format!("ct state new jump {OWN_NEW}"));
-    table.rule(OWN_DIVERT, format!("{} {} return", is_marked("ct"), mark("meta")));
-    table.rule(OWN_NEW, format!("meta mark & 0xff == {DIVERTED_MARK:#x} return"));
+    table.rule(OWN_DIVERT, follow_mark());
+    table.rule(OWN_NEW, format!("meta mark & 0xff == {:#x} return", OWN_STREAM & 0xff));
     for (port, end) in nodes.mesh_ports.iter().flat_map(|it| [(it, "sport"), (it, "dport")]) {
         table.rule(OWN_NEW, format!("udp {end} {port} return"));
     }
@@ -110,6 +104,6 @@ fn add_nodes(table: &mut Builder, bridge: &str, ranges: &[IpNet], nodes: &NodeRo
         let spared =
             if nodes.masquerades { String::new() } else { format!("{ip} saddr != {range} ") };
         let translate = format!("{spared}{to_node} snat {ip} to {own}");
-        table.rule(SOURCES, format!("{to} {} {translate}", is_marked("ct")));
+        table.rule(SOURCES, format!("{to} {} {translate}", is_marked(BETWEEN_NODES)));
     }
 }

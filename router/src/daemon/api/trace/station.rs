@@ -222,7 +222,9 @@ impl Station<'_> {
         let probe = Probe { tuple: request.tuple.reversed(), number: request.number | 1 };
         let entry = match interface {
             _ if !self.watch.can_reply() => {
-                return declined("that needs Linux 5.16 and nftables 1.0.1");
+                return declined(
+                    "that needs Linux 5.16 and nftables 1.0.1, outside a user namespace",
+                );
             }
             None if probe.tuple.protocol == PortProtocol::Sctp => {
                 return declined("weft cannot send SCTP from a host");

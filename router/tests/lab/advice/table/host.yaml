@@ -128,3 +128,9 @@
     background client nsenter --net=$(netns a) socat -u /dev/null TCP:$(address b):5432,connect-timeout=0.3,forever,interval=0.1
   follow: [{says: chain office}, {says: let them pass there, do: nft insert rule inet theirs office tcp dport 5432 accept}]
   then: inside a socat -u /dev/null TCP:$(address b):5432,connect-timeout=1
+
+- code: host-limited
+  provoke: |
+    pod a; tc qdisc add dev $(ls /proc/sys/net/ipv4/conf | grep ^wv) ingress
+    echo '{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: closed}, spec: {podSelector: {}}}' | weft policy apply -f -
+  follow: [{run: 1}]

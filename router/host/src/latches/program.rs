@@ -1,0 +1,82 @@
+//! The latches as programs of classic BPF, which need no capability besides `CAP_NET_ADMIN`.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use weft_layout::marks::PASSED;
+use weft_policy::nft::pod_number;
+
+/// The numbers of some Pods, which are the ends of their MAC addresses.
+pub(super) type Senders = Arc<BTreeSet<u32>>;
+
+/// The frames that a filter drops.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Latch {
+    /// All without [`PASSED`].
+    All,
+    /// Those of them from these Pods.
+    From(Senders),
+    /// Those from these Pods without any mark.
+    ToHost(Senders),
+    /// Those from another MAC address, which the other latches would not recognise.
+    OtherThan([u8; 6]),
+}
+
+/// An instruction: its code, the lengths of its jumps if true and if false, and its operand (`linux/filter.h`).
+type Instruction = (u16, u8, u8, u32);
+
+const WORD: u16 = 0x20;
+const HALF: u16 = 0x28;
+const BYTE: u16 = 0x30;
+const EQUALS: u16 = 0x15;
+const HAS_BITS: u16 = 0x45;
+const LENGTH: Instruction = (0x80, 0, 0, 0);
+const MARK: Instruction = (WORD, 0, 0, 0xffff_f014);
+const SENDER: Instruction = (WORD, 0, 0, 8);
+/// `TC_ACT_UNSPEC` leaves the frame to later filters.
+const CONTINUE: Instruction = (0x06, 0, 0, u32::MAX);
+const DROP: Instruction = (0x06, 0, 0, 2);
+
+/// Returns the instructions that pass a bare TCP reset. `reject` in nftables sends it straight to the port, without a mark.
+fn pass_reset(ether_type: u32, header_length: u32, protocol_offset: u32) -> [Instruction; 9] {
+    const ETHERNET: u32 = 14;
+    [
+        LENGTH,
+        (EQUALS, 0, 7, ETHERNET + header_length + 20),
+        (HALF, 0, 0, 12),
+        (EQUALS, 0, 5, ether_type),
+        (BYTE, 0, 0, ETHERNET + protocol_offset),
+        (EQUALS, 0, 3, 6),
+        (BYTE, 0, 0, ETHERNET + header_length + 13),
+        (HAS_BITS, 0, 1, 0x04),
+        CONTINUE,
+    ]
+}
+
+impl Latch {
+    fn instructions(&self) -> Vec<Instruction> {
+        let pass_marked = |bits| vec![MARK, (HAS_BITS, 0, 1, bits), CONTINUE];
+        let at_port = || {
+            [&pass_marked(PASSED)[..], &pass_reset(0x0800, 20, 9), &pass_reset(0x86dd, 40, 6)]
+                .concat()
+        };
+        let drop_from = |senders: &Senders| {
+            let tests = senders.iter().flat_map(|number| [(EQUALS, 0, 1, *number), DROP]);
+            Vec::from_iter([SENDER].into_iter().chain(tests).chain([CONTINUE]))
+        };
+        match self {
+            Self::All => [at_port(), vec![DROP]].concat(),
+            Self::From(senders) => [at_port(), drop_from(senders)].concat(),
+            Self::ToHost(senders) => [pass_marked(u32::MAX), drop_from(senders)].concat(),
+            Self::OtherThan(mac) => vec![SENDER, (EQUALS, 0, 1, pod_number(*mac)), CONTINUE, DROP],
+        }
+    }
+
+    /// Returns the program as the kernel reads it, with eight bytes for each instruction.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let encode = |(code, yes, no, operand): Instruction| {
+            [&code.to_ne_bytes()[..], &[yes, no], &operand.to_ne_bytes()].concat()
+        };
+        self.instructions().into_iter().flat_map(encode).collect()
+    }
+}
