@@ -167,3 +167,35 @@ fn forwarding_is_put_back_and_router_advertisements_keep_their_route() {
         assert_ne!(routes(), "");
     }
 }
+
+#[test]
+fn rules_need_no_names_of_protocols() {
+    let lab = Lab::up("netbase", 1);
+    let _daemon = launch_after(
+        &lab,
+        "mount --bind /dev/null /etc/protocols; mount --bind /dev/null /etc/services",
+    );
+    await_warnings(&lab, &[]);
+    lab.attach(1, "a", &["--publish", "80:80", "--network", "back"]);
+    lab.weft_ok(1, &["exit", "add", "out", "--via", "h1", "--namespace", "default"], "");
+    assert!(lab.shell(1, "nft list tables").contains("weft_networks"));
+}
+
+/// Only since Linux 7.1 does the kernel refuse some rules there.
+#[test]
+fn pods_have_addresses_and_names_in_an_unprivileged_container() {
+    const SCRIPT: &str = r#"PATH=$0:$PATH; mount -t tmpfs none /run; ip link set lo up; umask 077
+        export WEFT_SOCKET=/run/weft.sock WEFT_CONFIG=/dev/null; weft secret new >/run/secret
+        weft launch --ipalloc-init founder --data-dir /run/data --secret-file /run/secret >&2 &
+        weft status --wait 60
+        for pod in a b; do ip netns add $pod; weft attach --netns $pod --pod $pod --namespace default --publish 80$(ip netns | wc -l):80; done
+        address=$(ip netns exec a dig +short @169.254.0.53 b.default.pod.weft.internal)
+        ip netns exec a ping -c 1 -w 60 "$address"; weft status"#;
+    let lab = Lab::up("userns", 1);
+    let programs = crate::harness::binaries().to_str().expect("UTF-8");
+    let outcome = lab.exec(
+        1,
+        &["unshare", "-Urnmpf", "--mount-proc", "--kill-child", "sh", "-ec", SCRIPT, programs],
+    );
+    assert!(outcome.code == 0 && outcome.stdout.contains("no problems"), "{outcome:?}");
+}

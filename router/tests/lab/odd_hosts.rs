@@ -17,7 +17,7 @@ const WEB: &str = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metad
                    {podSelector: {}, ingress: [{ports: [{port: 80}]}]}}";
 
 /// Opens a connection from one namespace to port 80 of another one. Returns both ends.
-fn connect(from: &str, to: &str, address: &str) -> (TcpStream, TcpStream) {
+pub(crate) fn connect(from: &str, to: &str, address: &str) -> (TcpStream, TcpStream) {
     let listener = open(to)
         .run(|| TcpListener::bind("0.0.0.0:80"))
         .expect("the namespace exists")

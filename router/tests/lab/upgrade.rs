@@ -138,6 +138,10 @@ fn upgrade_and_roll_back(version: &str) {
     lab.await_mesh(PATIENCE);
     let closed = lab.attach(1, "closed", &["--namespace", "closed"]).remove(0);
     lab.weft_ok(2, &["policy", "apply", "-f", "-"], DENY);
+    // All other Pods are isolated too, so they have latches.
+    const ALLOW: &str = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: allow}, \
+                         spec: {podSelector: {}, ingress: [{}], egress: [{}]}}";
+    lab.weft_ok(2, &["policy", "apply", "-f", "-"], ALLOW);
 
     // Each host sends an endless stream to the next one, over a single connection that must never break.
     let addresses = [1, 2, 3].map(|host| old.pod(host, "stream", None).unwrap());

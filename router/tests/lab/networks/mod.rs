@@ -1,16 +1,20 @@
 //! Networks outside the mesh: gateways at sites, exits to the Internet, and Pods with further addresses.
 
+mod datagrams;
 mod dropped;
 mod exits;
 mod guards;
 mod health;
+mod latches;
 mod nodes;
+mod numbers;
 mod old_pods;
 mod own_routes;
 mod packets;
 mod pods;
 mod sites;
 mod traces;
+mod ways;
 
 use serde_json::{Value, json};
 use weft_lab::namespace::{inside, run};

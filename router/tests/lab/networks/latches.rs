@@ -1,0 +1,114 @@
+//! Isolated Pods on a host that has lost its nftables tables.
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::datagrams::Port;
+use super::{MASQUERADED, shell};
+use crate::denial::assert_dropped;
+use crate::harness::{DUAL_STACK, Lab};
+use crate::policies::policy;
+use crate::tiers::admin;
+
+const CLOSED: &str = "{podSelector: {}, policyTypes: [Ingress, Egress]}";
+
+/// Checks that a latch of h1 drops the datagrams.
+#[track_caller]
+fn assert_latched(lab: &Lab, [from, to]: [&str; 2], address: &str) {
+    let drops = || {
+        let listing = lab.shell(1, "tc -s qdisc | grep -A1 clsact | grep -Po 'dropped \\K\\d+'");
+        listing.lines().map(|count| count.parse::<u64>().expect("a number")).sum::<u64>()
+    };
+    let [from, to] = [from, to].map(|namespace| Port::open(namespace, 5000));
+    assert_dropped(&format!("a datagram to {address}"), drops, || {
+        from.send(address);
+        !to.senders().is_empty()
+    });
+    assert_eq!(to.senders(), [""; 0]);
+}
+
+#[test]
+fn isolated_pod_neither_gets_nor_sends_anything_after_a_flush() {
+    let lab = Lab::pair("latch", &DUAL_STACK);
+    let own = lab.attach(1, "closed", &["--namespace", "x"]);
+    let closed = lab.pod_namespace(1, "closed");
+    let others =
+        [1, 2].map(|host| (lab.pod_namespace(host, "open"), lab.attach(host, "open", &[])));
+    let reach_all = || {
+        for (host, (_, addresses)) in (1..).zip(&others) {
+            addresses.iter().for_each(|address| lab.await_ping(1, "closed", address));
+            own.iter().for_each(|address| lab.await_ping(host, "open", address));
+        }
+    };
+    reach_all();
+    lab.weft_ok(1, &["policy", "apply", "-f", "-"], &policy("closed", CLOSED));
+    lab.ok(["kill", "1", "-9"]);
+    lab.shell(1, "nft flush ruleset");
+    let (near, addresses) = &others[0];
+    own.iter().for_each(|address| assert_latched(&lab, [near, &closed], address));
+    addresses.iter().for_each(|address| assert_latched(&lab, [&closed, near], address));
+    assert_latched(&lab, [near, &closed], "10.47.255.255");
+    let mac = shell(
+        &closed,
+        "ip -br link show eth0 | awk '{ print $3 }'; ip link set eth0 address 2:0:0:0:0:1",
+    );
+    assert_latched(&lab, [&closed, near], "10.47.255.255");
+    shell(&closed, &format!("ip link set eth0 address {mac}"));
+
+    // A daemon whose `nft` fails carries packets, but cannot repair anything.
+    lab.launch(1, &DUAL_STACK);
+    lab.settle(1);
+    let nft = lab.host_dir(1).join("bin/nft").display().to_string();
+    lab.shell(1, &format!("mkdir -p $(dirname {nft}); ln -s /bin/false {nft}; nft flush ruleset"));
+    let (far, addresses) = &others[1];
+    assert_latched(&lab, [far, &closed], &own[0]);
+    assert_latched(&lab, [&closed, far], &addresses[0]);
+    lab.await_ping(1, "open", &addresses[0]);
+    lab.shell(1, &format!("rm {nft}"));
+
+    lab.await_warning(1, "weft restored it");
+    lab.command(1, "policy delete x/closed");
+    let left = lab.shell(
+        1,
+        "nft list tables; for it in $(ls /proc/sys/net/ipv4/conf | grep ^w); do
+        tc filter show dev $it ingress; tc filter show dev $it egress; done",
+    );
+    assert!(!left.contains("bpf") && !left.contains("latch"), "{left}");
+    reach_all();
+}
+
+#[test]
+fn shaped_pod_is_latched_and_stays_shaped_beside_rules_that_replace_marks() {
+    let lab = Lab::single("latchshape", &[]);
+    let device = lab.lan(1, "device", &[["192.168.7.1/24", "192.168.7.50/24"]]);
+    let port = "protocols: [{udp: {destinationPort: {number: 5000}}}]";
+    let rules = format!(
+        "ingress: [{{action: Deny, from: [{{namespaces: {{}}}}], {port}}}], \
+        egress: [{{action: Deny, to: [{{networks: [0.0.0.0/0]}}], {port}}}]"
+    );
+    let (other, _) = lab.pod_with(1, "other", MASQUERADED);
+    lab.weft_ok(1, &["policy", "apply", "-f", "-"], &admin("port", &rules));
+    let shaped = r#""ipMasq": true}, {"type": "bandwidth", "ingressRate": 80000000, "ingressBurst": 8000000,
+        "egressRate": 80000000, "egressBurst": 8000000"#;
+    let (pod, address) = lab.pod_with(1, "shaped", shaped);
+    lab.settle(1);
+    for hook in ["prerouting", "forward", "output", "postrouting"] {
+        lab.shell(1, &format!("nft 'table ip theirs {{ chain c{hook} {{ type filter hook {hook} priority -150; meta mark set ct mark; }}; }}'"));
+    }
+    let shaped = || lab.shell(1, "grep bwp /proc/net/dev");
+    let before = shaped();
+    lab.await_ping(1, "other", &address);
+    lab.await_ping(1, "shaped", "192.168.7.50");
+    assert_ne!(shaped(), before);
+    lab.ok(["podcheck", "1", "shaped"]);
+    assert_eq!(lab.status(1).expect("it answers")["problems"], serde_json::json!([]));
+
+    let daemon = Pid::from_raw(lab.daemon(1).running().expect("it runs").cast_signed());
+    kill(daemon, Signal::SIGSTOP).expect("it runs");
+    lab.shell(1, "nft flush ruleset");
+    assert_latched(&lab, [&other, &pod], &address);
+    assert_latched(&lab, [&pod, &device], "192.168.7.50");
+    assert_latched(&lab, [&pod, &lab.namespace(1)], "192.168.7.1");
+    kill(daemon, Signal::SIGCONT).expect("it runs");
+    lab.await_ping(1, "shaped", "192.168.7.50");
+}
