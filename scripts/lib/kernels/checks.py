@@ -14,6 +14,7 @@ from pathlib import Path
 
 sys.dont_write_bytecode = True
 
+from guards import ipvs, latches  # noqa: E402
 from hosts import FLAGS, PATIENCE, PORT, Hosts  # noqa: E402
 from lab import Ends, Failed, gbps, inside, iperf, run, wait_until  # noqa: E402
 from policies import apply, cluster_policies, policy  # noqa: E402
@@ -421,6 +422,8 @@ CHECKS = {
     "A full table of neighbours is noticed, and the advice helps": neighbours,
     "A NetworkPolicy denies and allows connections": policies,
     "A ClusterNetworkPolicy keeps a Pod from its host": tiers,
+    "Policies hold through Services of IPVS": ipvs,
+    "An isolated Pod is closed without its rules": latches,
     "A Pod cannot use the address of another one": spoofing,
     "A node continues after `kill -9`": restart,
     "Changes of policies reach the other host during a transfer": control,

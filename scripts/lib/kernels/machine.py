@@ -12,7 +12,7 @@ from lab import REPOSITORY, run, say
 
 PACKAGES = (
     "kmod", "iproute2", "nftables", "iptables", "ufw", "python3", "curl", "ethtool", "iperf3", "iputils-ping",
-    "wireguard-tools",
+    "wireguard-tools", "ipvsadm",
 )
 MIRROR = "http://deb.debian.org/debian"
 # If this program is interrupted, all processes and mounts of such a command end with it.
@@ -51,8 +51,10 @@ def architecture(release: str) -> str:
 def image(release):
     """Returns a directory with the disk of a release, its kernel and its initial RAM disk. Creates it on first use."""
     folder = REPOSITORY / "target/kernels" / release
-    if folder.exists():
+    packages = " ".join(PACKAGES)
+    if (folder / "packages").exists() and (folder / "packages").read_text(encoding="utf-8") == packages:
         return folder
+    shutil.rmtree(folder, ignore_errors=True)
     say(f"Installing Debian {release} in target/kernels, once")
     new = folder.with_suffix(".new")
     root = new / "root"
@@ -66,6 +68,7 @@ def image(release):
             shutil.copy(root / "boot" / (root / name).readlink().name, new / name)
         run("mke2fs", "-q", "-t", "ext4", "-d", root, new / "disk", "3G")
         shutil.rmtree(root)
+        (new / "packages").write_text(packages, encoding="utf-8")
         new.rename(folder)
     finally:
         shutil.rmtree(new, ignore_errors=True)
