@@ -67,7 +67,7 @@ pub use replay::{REPLAY_WINDOW, ReplayWindow, Replayed};
 pub use rights::Rights;
 pub use secret::{MeshSecret, SecretError, Secrets, SecretsError};
 pub use session::{
-    DATA_EXPORTER_LABEL, EXPORTER_LEN, Opener, Role, SealError, Sealer, SessionKeys,
+    DATA_EXPORTER_LABEL, EXPORTER_LEN, FirstExchange, Opener, Role, SealError, Sealer, SessionKeys,
 };
 pub use suite::{NoCommonSuite, Offer, Suite, SuitePolicy, Suites, UnknownSuite, negotiate};
 pub use tls::{ALPN, SERVER_NAME, TlsError, client_config, peer_name, server_config};

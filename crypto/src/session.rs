@@ -9,6 +9,7 @@ use sha2::Sha256;
 use zeroize::{ZeroizeOnDrop, Zeroizing};
 
 use crate::aead::{self, Aead, KEY_LEN, OpenError, nonce};
+use crate::exchange::{Ephemeral, PUBLIC_LEN};
 use crate::packet::{HEADER_LEN, Header, MAX_PACKET_LEN, MAX_PACKETS, ReceiverIndex, TAG_LEN};
 use crate::{HeaderError, ReplayWindow, Suite};
 
@@ -105,6 +106,43 @@ impl SessionKeys {
 impl fmt::Debug for SessionKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("SessionKeys(..)")
+    }
+}
+
+/// One side of the key exchange for epoch 0.
+///
+/// TLS keeps the secret of its exporter as long as the connection. So the first keys also depend on this exchange,
+/// whose private key is erased when it ends.
+pub struct FirstExchange(Ephemeral);
+
+impl FirstExchange {
+    /// Starts the exchange with 32 random bytes.
+    pub fn new(secret: &Zeroizing<[u8; 32]>) -> Self {
+        Self(Ephemeral::new(secret))
+    }
+
+    /// Returns the key share for the peer. The transport must authenticate it, and also its absence.
+    pub fn share(&self) -> [u8; PUBLIC_LEN] {
+        self.0.public()
+    }
+
+    /// Returns the keys of epoch 0, or `None` if the peer's share is invalid. Releases up to 0.4.0 send no share, and
+    /// use the exporter output alone.
+    pub fn finish(
+        self,
+        exported: &[u8; EXPORTER_LEN],
+        theirs: Option<&[u8; PUBLIC_LEN]>,
+        role: Role,
+    ) -> Option<SessionKeys> {
+        let of_tls = SessionKeys::derive(exported, role);
+        let Some(theirs) = theirs else { return Some(of_tls) };
+        Some(SessionKeys::next(&of_tls.chain, self.0.agree(theirs)?.as_slice(), role))
+    }
+}
+
+impl fmt::Debug for FirstExchange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("FirstExchange(..)")
     }
 }
 

@@ -210,3 +210,19 @@ fn pair_of(suite: Suite) -> (Sealer, Opener) {
 fn packet(plaintext: &[u8]) -> Vec<u8> {
     [[0xaa; HEADER_LEN].as_slice(), plaintext, &[0xbb; TAG_LEN]].concat()
 }
+
+#[test]
+fn first_keys_depend_on_the_exporter_and_on_both_shares() {
+    let side = |secret| FirstExchange::new(&Zeroizing::new([secret; 32]));
+    let keys = |exported, ours, theirs, role| {
+        side(ours).finish(&[exported; 32], Some(&side(theirs).share()), role).unwrap()
+    };
+    let client = keys(9, 1, 2, Role::Client);
+    assert_eq!(client.sending, keys(9, 2, 1, Role::Server).receiving);
+    for (exported, ours, theirs) in [(8, 1, 2), (9, 3, 2), (9, 1, 3)] {
+        assert_ne!(client.sending, keys(exported, ours, theirs, Role::Client).sending);
+    }
+    let with_older_peer = side(1).finish(&[9; 32], None, Role::Client).unwrap();
+    assert_eq!(with_older_peer.sending, SessionKeys::derive(&[9; 32], Role::Server).receiving);
+    assert!(side(1).finish(&[9; 32], Some(&[0; 32]), Role::Client).is_none());
+}

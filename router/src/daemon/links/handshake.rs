@@ -20,8 +20,8 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 use weft_crypto::{
-    Certificate, DATA_EXPORTER_LABEL, EXPORTER_LEN, NoCommonSuite, Offer, PeerName, ReceiverIndex,
-    RekeyTimes, Role, SessionKeys, Signature, Suite, negotiate,
+    Certificate, DATA_EXPORTER_LABEL, EXPORTER_LEN, FirstExchange, NoCommonSuite, Offer, PeerName,
+    ReceiverIndex, RekeyTimes, Role, SessionKeys, Signature, Suite, negotiate,
 };
 use weft_engine::{CloseCode, SharedSettings};
 use weft_gossip::{
@@ -289,6 +289,7 @@ async fn admit(
     // Both nodes are members, so they exchange hellos.
     let receiver = ReceiverIndex(u32::from_le_bytes(random()));
     let levels = **local.levels.load();
+    let exchange = FirstExchange::new(&Zeroizing::new(random()));
     let own_hello = Hello {
         boot_id: local.boot_id,
         dial_number,
@@ -296,6 +297,7 @@ async fn admit(
         offer: local.offer,
         levels,
         settings: local.settings.clone(),
+        key_share: Some(exchange.share()),
     };
     frame::write(&mut send, FrameType::HELLO, &own_hello.encode()).await?;
     let (kind, body) = frame::read(&mut recv, MAX_BEFORE_ADMISSION).await?;
@@ -322,7 +324,9 @@ async fn admit(
             return Err(error);
         }
     };
-    let keys = SessionKeys::derive(&*export(connection, DATA_EXPORTER_LABEL)?, role);
+    let keys = exchange
+        .finish(&*export(connection, DATA_EXPORTER_LABEL)?, hello.key_share.as_ref(), role)
+        .ok_or(HandshakeError::Protocol("an invalid key share"))?;
     // Both nodes use the number of the one that dialled.
     let dial_number = if role == Role::Client { dial_number } else { hello.dial_number };
     Ok(Admitted {
@@ -376,3 +380,6 @@ fn export(
         .map_err(|_| HandshakeError::Protocol("TLS exports no keys"))?;
     Ok(bytes)
 }
+
+#[cfg(test)]
+mod tests;

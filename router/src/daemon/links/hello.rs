@@ -2,12 +2,13 @@
 //!
 //! ```text
 //!  0         8             16      20      22          24     26    28       29
-//! +---------+-------------+-------+-------+-----------+------+-----+--------+------------+-------+
-//! | boot id | dial number | index | offer | supported | used | MTU | length | DNS domain | flags |   all little endian
-//! +---------+-------------+-------+-------+-----------+------+-----+--------+------------+-------+
+//! +---------+-------------+-------+-------+-----------+------+-----+--------+------------+-------+-----------+
+//! | boot id | dial number | index | offer | supported | used | MTU | length | DNS domain | flags | key share |
+//! +---------+-------------+-------+-------+-----------+------+-----+--------+------------+-------+-----------+
 //! ```
 //!
-//! 0.1.0 ends it after the offer, and 0.2.0 after the two feature levels. Further bytes are reserved for later versions and ignored.
+//! Numbers are little endian. 0.1.0 ends it after the offer, 0.2.0 after the two feature levels, and 0.4.0 after the
+//! flags. Further bytes are reserved for later versions and ignored.
 
 use weft_crypto::{Offer, ReceiverIndex};
 use weft_engine::SharedSettings;
@@ -28,6 +29,8 @@ pub(super) struct Hello {
     /// The feature levels of the sender.
     pub(super) levels: Levels,
     pub(super) settings: SharedSettings,
+    /// The sender's part of the [`weft_crypto::FirstExchange`].
+    pub(super) key_share: Option<[u8; 32]>,
 }
 
 /// The length of an encoded hello without the settings, in bytes.
@@ -47,7 +50,8 @@ impl Hello {
         let domain = dns_domain.as_ref().map(ToString::to_string).unwrap_or_default();
         let len = u8::try_from(domain.len()).unwrap_or(0);
         let flags = u8::from(*knows_uplinks) | u8::from(*resolves_for_exits) << 1;
-        [&bytes[..], &mtu.to_le_bytes(), &[len], domain.as_bytes(), &[flags]].concat()
+        let share = self.key_share.as_slice().as_flattened();
+        [&bytes[..], &mtu.to_le_bytes(), &[len], domain.as_bytes(), &[flags], share].concat()
     }
 
     /// Decodes a hello. Returns `None` if it is too short. Everything from the offer on may be missing.
@@ -67,6 +71,7 @@ impl Hello {
             offer: Offer::decode(rest),
             levels,
             settings: bytes.get(LEN..).and_then(settings).unwrap_or_default(),
+            key_share: bytes.get(LEN..).and_then(key_share),
         })
     }
 }
@@ -80,6 +85,12 @@ fn settings(bytes: &[u8]) -> Option<SharedSettings> {
     Some(SharedSettings { mtu, dns_domain: domain.parse().ok(), knows_uplinks, resolves_for_exits })
 }
 
+/// Returns the key share that follows the settings.
+fn key_share(settings: &[u8]) -> Option<[u8; 32]> {
+    let (&[_, _, domain_len], rest) = settings.split_first_chunk()?;
+    rest.get(usize::from(domain_len) + 1..)?.first_chunk().copied()
+}
+
 #[cfg(test)]
 mod tests {
     use weft_crypto::SuitePolicy;
@@ -90,6 +101,7 @@ mod tests {
     fn hello_round_trips_and_tolerates_extra_bytes_and_a_missing_offer() {
         let hello = Hello {
             boot_id: 1 << 63 | 7,
+            key_share: Some([5; 32]),
             dial_number: 3,
             receiver: ReceiverIndex(9),
             offer: SuitePolicy::Auto.offer_on(true),
@@ -104,6 +116,9 @@ mod tests {
         let mut bytes = hello.encode();
         assert_eq!(Hello::decode(&bytes), Some(hello.clone()));
         bytes.push(0xff);
+        assert_eq!(Hello::decode(&bytes), Some(hello.clone()));
+        let hello = Hello { key_share: None, ..hello };
+        bytes.truncate(bytes.len() - 32);
         assert_eq!(Hello::decode(&bytes), Some(hello.clone()));
         for cut in 0..20 {
             assert_eq!(Hello::decode(&bytes[..cut]), None);
