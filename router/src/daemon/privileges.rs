@@ -33,5 +33,12 @@ pub(super) fn separate(config: &Config) -> Result<Arc<Opener>, Diagnosis> {
             tracing::warn!(%error, "cannot give up CAP_SYS_ADMIN");
         }
     }
+    // A program that root starts gets the whole bounding set. Changing that set needs CAP_SETPCAP, which the systemd
+    // unit lacks. With no_new_privs, a child gets no more than its parent has.
+    if caps::drop(None, CapSet::Bounding, CAPABILITY).is_err()
+        && let Err(error) = nix::sys::prctl::set_no_new_privs()
+    {
+        tracing::warn!(%error, "cannot keep CAP_SYS_ADMIN from child processes");
+    }
     opener
 }

@@ -1,6 +1,7 @@
-//! The sandbox of the systemd unit, on machines that followed the quick start.
+//! The sandbox of the systemd unit, on machines that followed the quick start, and the daemon's own.
 
 use crate::docs::quick_start;
+use crate::harness::Lab;
 use crate::machines::Machines;
 
 /// Shell functions. `inside` runs a command with the daemon's view of the file system. `await` repeats a command until it
@@ -118,4 +119,16 @@ fn unit_reloads_good_settings_survives_bad_ones_and_keeps_the_error_of_a_start()
         systemctl restart weft
         systemctl stop weft
         says 3 'weft.sock: start it' weft status"#]);
+}
+
+#[test]
+fn children_cannot_regain_sys_admin_outside_the_unit() {
+    let lab = Lab::single("bounding", &[]);
+    let daemon = lab.daemon(1).running().expect("it runs");
+    let sets = lab.shell(1, &format!("grep -sh ^Cap /proc/{daemon}/task/*/status | sort -u"));
+    assert!(sets.contains("CapBnd"), "{sets}");
+    for set in sets.split_whitespace().skip(1).step_by(2) {
+        let set = u64::from_str_radix(set, 16).unwrap();
+        assert_eq!(set & caps::Capability::CAP_SYS_ADMIN.bitmask(), 0, "{sets}");
+    }
 }
