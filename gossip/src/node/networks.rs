@@ -133,6 +133,13 @@ impl Node {
             .is_some_and(|it| !self.trust().is_locked() || it.allows_network(prefix))
     }
 
+    /// Returns whether a node has the right to call an address outside the mesh its own: it may announce the address,
+    /// send from it, or change the policies that name it.
+    pub fn may_claim(&self, node: PeerName, address: IpAddr) -> bool {
+        self.may_announce(node, address.into())
+            || self.rights_of(node).is_some_and(|rights| rights.policies || rights.outside_sources)
+    }
+
     /// Applies a record of [`Kind::NETWORKS`].
     pub(super) fn apply_networks(&mut self, record: &Record, now: Time) -> Result<(), String> {
         self.decoded.networks.remove(&record.origin());

@@ -109,6 +109,19 @@ impl Node {
         Some(certified.filter(|nickname| !nickname.is_empty()).unwrap_or(chosen))
     }
 
+    /// Returns the nodes that have chosen a nickname which the certificate of another present member has.
+    pub fn with_borrowed_nicknames(&self) -> BTreeSet<PeerName> {
+        let nodes = || self.decoded.nodes.keys().copied().take_while(|_| self.trust().is_locked());
+        let is_certified =
+            |node| self.rights_of(node).is_some_and(|rights| !rights.nickname.is_empty());
+        // DNS ignores the case.
+        let nickname = |node| self.nickname(node).map(str::to_ascii_lowercase);
+        let owners = nodes().filter(|node| is_certified(*node) && !self.ipam.is_gone(*node));
+        let taken: BTreeSet<String> = owners.filter_map(nickname).collect();
+        let others = nodes().filter(|node| !taken.is_empty() && !is_certified(*node));
+        others.filter(|node| nickname(*node).is_some_and(|name| taken.contains(&name))).collect()
+    }
+
     /// Returns a node's name for people, `a1b2c3d4e5(nickname)`, or only the short name if no nickname is known.
     pub fn label(&self, peer: PeerName) -> String {
         match self.nickname(peer) {

@@ -210,7 +210,7 @@ impl Engine {
         now: Time,
     ) -> Result<(Vec<Changed>, Cluster), ErrorBody> {
         let outcomes = self.policy.outcomes(objects, &self.mesh.node, now)?;
-        Ok((outcomes, self.policy.cluster_for_preview(&self.mesh.node)))
+        Ok((outcomes, self.policy.cluster_for_preview(&self.mesh)))
     }
 
     /// Deletes policies and namespaces.

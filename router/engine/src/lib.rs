@@ -91,7 +91,8 @@ pub use link::{
 use membership::Membership;
 pub use membership::{SavedMembership, plan_orders, statement_log};
 pub use mesh::{
-    Fault, LinkDecision, LinkInfo, Listening, Mesh, PeerLink, PeerPaths, Presence, SharedSettings,
+    Fault, LinkDecision, LinkInfo, Listening, Mesh, PeerLink, PeerPaths, Presence, SavedClaims,
+    SharedSettings,
 };
 pub use names::{Directory, distant_names, pod_names};
 pub use naming::resolve;
@@ -123,6 +124,8 @@ pub struct Restored {
     pub networks: SavedNetworks,
     /// The last known addresses of other members.
     pub peers: SavedPeers,
+    /// The results of testing members' addresses in the host's LANs.
+    pub claims: SavedClaims,
     /// The policies, namespaces and Pods that other nodes published.
     pub peer_records: Saved,
     /// The cached state of the Kubernetes API. It is ignored outside of API mode.
@@ -243,6 +246,7 @@ impl Engine {
             }
             _ => engine.settings.launch_peers.clone(),
         };
+        engine.mesh.claims = restored.claims;
         engine.mesh.set_targets(targets, now);
         engine.save_targets();
         engine.mesh.update_candidates(now);
@@ -288,6 +292,9 @@ impl Engine {
     pub fn check_traffic(&mut self, counters: &dyn TrafficCounters, now: Time) {
         self.traffic.check(&mut self.mesh, counters, now);
         self.drops.check(|| counters.drops(), now);
+        if self.policy.names_members() && self.mesh.test_claims(now) {
+            self.policy.handle_members_changed();
+        }
         self.check_health(now);
     }
 

@@ -1,6 +1,6 @@
 //! The names of Pods and nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use weft_api::dns::NAME_LABEL;
@@ -92,9 +92,12 @@ impl Engine {
         let nodes = expected.chain(linked).chain([(self.name(), self.gateways())]);
         let range = |RingRoute { start, end, owner }| (start, (end, mesh.presence(owner)));
         let ranges = self.routes().into_iter().map(range);
+        let borrowers = mesh.node.with_borrowed_nicknames();
         Directory {
             exits: self.networks.forwarding().queries.clone(),
-            nodes: nodes.map(|(node, addresses)| (node, host(self, node, addresses))).collect(),
+            nodes: nodes
+                .map(|(node, addresses)| (node, host(self, node, addresses, &borrowers)))
+                .collect(),
             absent: ranges.filter(|(_, (_, presence))| *presence != Presence::Alive).collect(),
         }
     }
@@ -105,21 +108,28 @@ impl Engine {
 pub fn distant_names(engine: &Engine) -> BTreeMap<PeerName, Named> {
     let topology = engine.mesh.node.topology();
     let distant = topology.reachable().filter(|node| topology.link(engine.name(), *node).is_none());
+    let borrowers = engine.mesh.node.with_borrowed_nicknames();
     let named = distant.map(|node| {
         let mut seen: Vec<IpAddr> = topology.sightings(node).map(|address| address.ip()).collect();
         seen.sort_unstable();
         let agreed = seen.chunk_by(IpAddr::eq).filter(|same| same.len() > (seen.len() / 2).max(1));
-        (node, host(engine, node, agreed.flatten().take(1).copied().collect()))
+        (node, host(engine, node, agreed.flatten().take(1).copied().collect(), &borrowers))
     });
     named.collect()
 }
 
 /// Returns the names of a node. Its addresses in the mesh take the place of `addresses`.
-fn host(engine: &Engine, node: PeerName, addresses: Vec<IpAddr>) -> Named {
+fn host(
+    engine: &Engine,
+    node: PeerName,
+    addresses: Vec<IpAddr>,
+    borrowers: &BTreeSet<PeerName>,
+) -> Named {
     let in_mesh = engine.mesh.node.host_addresses(node);
     let addresses = if in_mesh.is_empty() || node == engine.name() { addresses } else { in_mesh };
     let short = &node.short();
-    let names = [engine.mesh.node.nickname(node).unwrap_or(short), short];
+    let nickname = engine.mesh.node.nickname(node).filter(|_| !borrowers.contains(&node));
+    let names = [nickname.unwrap_or(short), short];
     let names = names.map(|name| format!("{name}.node")).into();
     Named { names, addresses, ..Named::default() }
 }

@@ -26,11 +26,13 @@ pub enum Kind {
     Addresses = 9,
     /// The networks to which this node leads.
     Networks = 10,
+    /// The addresses in the host's LANs at which members were found, or not.
+    Claims = 11,
 }
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Gossip,
         Self::Attachments,
         Self::Targets,
@@ -41,6 +43,7 @@ impl Kind {
         Self::Start,
         Self::Addresses,
         Self::Networks,
+        Self::Claims,
     ];
 
     /// Returns whether this kind is in the journal. Each other kind has its own file.
@@ -61,6 +64,7 @@ impl Kind {
             Self::Start => "start",
             Self::Addresses => "addresses",
             Self::Networks => "networks",
+            Self::Claims => "claims",
         }
     }
 

@@ -193,7 +193,7 @@ impl Engine {
                 self.networks.state().clone(),
                 kubernetes.map(ApiMode::policy_set),
                 basis,
-                &self.mesh.node,
+                &self.mesh,
             );
         }
         while let Some((caller, reply)) = self.pods.poll_ready() {

@@ -3,7 +3,11 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use crate::selector::{Expression, Operator};
 use crate::{Direction, Labels, MeshAddresses, Peer, Rule, Selector};
+
+/// The label of [claimed](Host::claimed) hosts. No key of a user has a colon.
+const CLAIMED: &str = "weft:claimed";
 
 /// One of the three tiers, in the order of evaluation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize)]
@@ -76,6 +80,23 @@ impl TierPolicy {
         self.ingress.iter().chain(&self.egress).flat_map(|rule| &rule.matching.peers)
     }
 
+    /// Keeps the rules that accept or pass from selecting claimed hosts.
+    fn exclude_claimed_hosts(&mut self) {
+        let unclaimed = Expression {
+            key: CLAIMED.to_owned(),
+            operator: Operator::DoesNotExist,
+            values: [].into(),
+        };
+        let opening = self.egress.iter_mut().filter(|rule| rule.action != TierAction::Deny);
+        for peer in opening.flat_map(|rule| &mut rule.matching.peers) {
+            if let Peer::Nodes(nodes) = peer
+                && !nodes.expressions.contains(&unclaimed)
+            {
+                nodes.expressions.push(unclaimed.clone());
+            }
+        }
+    }
+
     fn place(&self) -> (Tier, u32, &str) {
         (self.tier, self.priority, &self.name)
     }
@@ -146,6 +167,14 @@ impl Host {
         let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
         Self { node, name: name.to_owned(), labels, addresses }
     }
+
+    /// Marks the addresses as a member's claim without a right. After [`Tiers::set_hosts`], only a Deny selects them.
+    #[must_use]
+    pub fn claimed(mut self) -> Self {
+        self.labels.insert(CLAIMED.to_owned(), String::new());
+        self.name.push_str(" (claimed addresses)");
+        self
+    }
 }
 
 /// The ClusterNetworkPolicies, and what only they need to know. Clones share their content.
@@ -170,9 +199,25 @@ impl Tiers {
         self.policies.is_empty()
     }
 
+    /// Replaces the hosts, of which some may be [claimed](Host::claimed).
+    pub fn set_hosts(&mut self, hosts: Arc<[Host]>) {
+        self.hosts = hosts;
+        if self.has_claimed_hosts() {
+            let policies = Arc::make_mut(&mut self.policies).iter_mut();
+            policies.for_each(|policy| Arc::make_mut(policy).exclude_claimed_hosts());
+        }
+    }
+
+    fn has_claimed_hosts(&self) -> bool {
+        self.hosts.iter().any(|host| host.labels.contains_key(CLAIMED))
+    }
+
     /// Adds a policy, and returns the one with the same name that it replaces.
     pub fn insert(&mut self, policy: impl Into<Arc<TierPolicy>>) -> Option<Arc<TierPolicy>> {
-        let policy = policy.into();
+        let mut policy = policy.into();
+        if self.has_claimed_hosts() {
+            Arc::make_mut(&mut policy).exclude_claimed_hosts();
+        }
         let former = self.remove(&policy.name);
         let at = self.policies.partition_point(|it| it.place() < policy.place());
         Arc::make_mut(&mut self.policies).insert(at, policy);

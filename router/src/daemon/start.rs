@@ -385,6 +385,8 @@ fn restore(
     let kept = store.load_cache(Kind::Addresses, consequence, notes)?;
     let consequence = "the networks of `weft route add` are forgotten";
     let networks = store.load_cache(Kind::Networks, consequence, notes)?;
+    let claims =
+        store.load_cache(Kind::Claims, "this node tests the addresses of members again", notes)?;
     let consequence = "this node waits for the Kubernetes API";
     let kubernetes =
         if api_mode { store.load_cache(Kind::Kubernetes, consequence, notes)? } else { None };
@@ -401,6 +403,7 @@ fn restore(
         targets,
         networks: networks.unwrap_or_default(),
         peers: peers.unwrap_or_default(),
+        claims: claims.unwrap_or_default(),
         peer_records: recovered.saved.remove(&Kind::PeerRecords).unwrap_or_default(),
         kubernetes,
         moved: None,

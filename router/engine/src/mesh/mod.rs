@@ -6,6 +6,7 @@
 //! | `neighbours`, `growth` | which nodes this one is connected to, and for what |
 //! | `paths` | the paths to each peer |
 //! | `uplink` | this node's addresses and uplinks |
+//! | `claims` | tests the addresses in this host's LANs that limited members announce |
 //! | `streams` | dials listeners on TCP while UDP is blocked |
 //! | `presence` | nodes that may be restarting |
 //! | `rejoin` | finds peers again |
@@ -15,6 +16,7 @@
 //! | `quarantine` | members that violate the protocol |
 //! | `connections`, `nodes`, `ping` | what operators see of all this |
 
+mod claims;
 mod connections;
 mod growth;
 mod link_use;
@@ -46,6 +48,7 @@ use super::output::Output;
 use super::settings::Settings;
 use crate::link::{CloseCode, LinkId};
 use crate::saved::SavedPeers;
+pub use claims::SavedClaims;
 pub(super) use connections::RttLookup;
 #[cfg(test)]
 pub(super) use link_use::Need;
@@ -81,6 +84,7 @@ pub struct Mesh {
     pings: Pings,
     rejoin: Rejoin,
     streams: Streams,
+    pub(super) claims: SavedClaims,
     /// The targets whose node has left the mesh or was removed.
     pub(super) vacated: BTreeSet<String>,
     quarantine: Quarantine,
@@ -113,6 +117,7 @@ impl Mesh {
             pings: Pings::default(),
             rejoin: Rejoin::new(saved),
             streams: Streams::default(),
+            claims: SavedClaims::new(),
             vacated: BTreeSet::new(),
             quarantine: Quarantine::default(),
             refused: Refusals::default(),

@@ -276,7 +276,7 @@ impl Mesh {
     fn update_streams(&mut self, now: Time) {
         (self.streams.decided, self.streams.due) = (now, None);
         self.announce_listener(now);
-        self.collect_listeners();
+        self.collect_listeners(now);
         if self.streams.listeners.is_empty() {
             return;
         }
@@ -320,7 +320,7 @@ impl Mesh {
     }
 
     /// Updates the known URLs from the targets and from gossip.
-    fn collect_listeners(&mut self) {
+    fn collect_listeners(&mut self, now: Time) {
         let mut known: BTreeMap<String, (Option<PeerName>, bool)> = BTreeMap::new();
         for target in self.connector.targets() {
             // Whoever chooses this port for UDP expects a firewall.
@@ -331,7 +331,14 @@ impl Mesh {
             let mut siblings = self.connector.targets().iter().filter(is_sibling);
             known.insert(url, (siblings.find_map(|it| self.connector.peer_at(it)), true));
         }
-        for (peer, urls) in self.node.listeners() {
+        // Any member can announce the URL of another. The one that needs a stream most comes last, and so decides.
+        let mut announced: Vec<_> = self.node.listeners().collect();
+        announced.sort_by_key(|(peer, _)| {
+            let link = self.paths.get(*peer);
+            let lacks_path = link.is_none_or(|link| link.stream().is_none() && link.lacks_udp(now));
+            (lacks_path, !self.node.topology().is_reachable(*peer), link.is_some())
+        });
+        for (peer, urls) in announced {
             urls.iter().for_each(|url| known.entry(url.clone()).or_default().0 = Some(peer));
         }
         known.retain(|url, _| !self.streams.own.contains(url));

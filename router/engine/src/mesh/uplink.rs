@@ -20,8 +20,9 @@ const MAX_GUESSED: usize = 2;
 #[derive(Debug, Default)]
 pub(super) struct Underlay {
     pub(super) host: HostNetwork,
-    /// The first 96 bits of the IPv6 addresses at which a NAT64 offers the IPv4 Internet (RFC 6052).
-    nat64: Option<u128>,
+    /// The first 96 bits of the IPv6 addresses at which a NAT64 offers the IPv4 Internet (RFC 6052), and the peer
+    /// that has shown them.
+    nat64: Option<(u128, PeerName)>,
 }
 
 impl Underlay {
@@ -66,7 +67,7 @@ impl Underlay {
 
     fn translated(&self, address: SocketAddr) -> SocketAddr {
         match (address.ip(), self.nat64) {
-            (IpAddr::V4(ip), Some(prefix)) if !self.host.has_ipv4() => {
+            (IpAddr::V4(ip), Some((prefix, _))) if !self.host.has_ipv4() => {
                 (Ipv6Addr::from_bits(prefix | u128::from(ip.to_bits())), address.port()).into()
             }
             _ => address,
@@ -74,15 +75,20 @@ impl Underlay {
     }
 
     /// Learns the prefix of a NAT64, if a peer replies at an IPv6 address that ends with one of its IPv4 addresses.
+    /// The prefix decides where all peers are dialled, so it takes a right to replace that of another peer.
     pub(super) fn learn_nat64(&mut self, node: &Node, peer: PeerName, address: SocketAddr) {
         let IpAddr::V6(ip) = address.ip() else { return };
         let [.., a, b, c, d] = ip.octets();
+        let is_taken = self.nat64.is_some_and(|(_, other)| other != peer);
+        if is_taken && !node.may_claim(peer, [a, b, c, d].into()) {
+            return;
+        }
         let announced = node.announced_addresses(peer).iter().copied();
         if announced
             .chain(node.topology().sightings(peer))
             .any(|it| it.ip() == IpAddr::from([a, b, c, d]))
         {
-            self.nat64 = Some(ip.to_bits() >> 32 << 32);
+            self.nat64 = Some((ip.to_bits() >> 32 << 32, peer));
         }
     }
 }

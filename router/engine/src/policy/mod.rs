@@ -143,7 +143,7 @@ impl Policy {
 
     /// Handles a change of the members, or of their addresses outside the mesh.
     pub(super) fn handle_members_changed(&mut self) {
-        self.changed |= !self.is_api_mode && !self.ordered.cluster.tiers.hosts.is_empty();
+        self.changed |= self.names_members();
     }
 
     /// Returns whether shared objects or Pods have changed since the last call.
@@ -174,8 +174,9 @@ impl Policy {
         networks: Arc<NetworkState>,
         policy_set: Option<&PolicySet>,
         basis: Basis,
-        node: &Node,
+        mesh: &crate::Mesh,
     ) {
+        let node = &mesh.node;
         let (pods, ports) = (self.own_pods.pods(), self.own_pods.ports.clone());
         let mut others = self.remote_pods.groups();
         others.extend(self.old_pods.clone());
@@ -188,7 +189,7 @@ impl Policy {
             .then(|| known.unwrap_or_else(|| self.mesh_addresses(node, &gateway.addresses)));
         tiers.mesh = self.mesh.clone().filter(|_| !tiers.is_empty());
         if !self.is_api_mode && tiers.names_nodes() {
-            tiers.hosts = tiers::member_hosts(node, &gateway.addresses);
+            tiers.set_hosts(tiers::member_hosts(mesh, &gateway.addresses));
         }
         let mesh = self.mesh.clone().filter(|_| has_confined);
         let cluster = Cluster { pods, others, namespaces, policies, tiers, mesh };

@@ -1,16 +1,16 @@
 //! The hosts that ClusterNetworkPolicies can name, and the check that all nodes enforce these policies.
 
-use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use weft_api::diagnosis::{Diagnosis, few};
 use weft_api::error::ErrorBody;
 use weft_crypto::PeerName;
-use weft_gossip::{Feature, Node};
+use weft_gossip::{Feature, Member, Node};
 use weft_policy::{Cluster, Host, MeshAddresses};
 
 use super::Policy;
+use crate::Mesh;
 use crate::errors::{conflict, not_ready};
 
 impl Policy {
@@ -20,11 +20,16 @@ impl Policy {
         Arc::new(MeshAddresses { ranges: self.ranges.clone(), hosts: hosts.collect() })
     }
 
+    /// Returns whether the rules depend on the addresses that members announce.
+    pub(crate) fn names_members(&self) -> bool {
+        !self.is_api_mode && !self.ordered.cluster.tiers.hosts.is_empty()
+    }
+
     /// Returns the present cluster, with all that any ClusterNetworkPolicy could need.
-    pub(crate) fn cluster_for_preview(&self, node: &Node) -> Cluster {
+    pub(crate) fn cluster_for_preview(&self, mesh: &Mesh) -> Cluster {
         let (mut cluster, own) = (self.ordered.cluster.clone(), &self.ordered.gateway.addresses);
-        cluster.tiers.hosts = member_hosts(node, own);
-        cluster.tiers.mesh = Some(self.mesh_addresses(node, own));
+        cluster.tiers.set_hosts(member_hosts(mesh, own));
+        cluster.tiers.mesh = Some(self.mesh_addresses(&mesh.node, own));
         cluster
     }
 
@@ -41,16 +46,33 @@ impl Policy {
 }
 
 /// Returns the hosts of all members, for a mesh without Nodes. `own` are the addresses of this one in the mesh.
-pub(super) fn member_hosts(node: &Node, own: &[IpAddr]) -> Arc<[Host]> {
-    let members = node.members().into_iter().map(|it| it.name);
-    let members: BTreeSet<_> = members.chain([node.name()]).collect();
-    let host = |name: PeerName| {
-        let inside = if name == node.name() { own.to_vec() } else { node.host_addresses(name) };
-        let outside = node.announced_addresses(name).iter().map(|it| it.ip());
-        let nickname = node.nickname(name).unwrap_or_default();
-        Host::new(name.to_string(), nickname, inside.into_iter().chain(outside).collect())
-    };
-    members.into_iter().filter(|it| !node.ipam().is_gone(*it)).map(host).collect()
+///
+/// A member has a second host for the addresses that rest on its word alone.
+pub(super) fn member_hosts(mesh: &Mesh, own: &[IpAddr]) -> Arc<[Host]> {
+    let (node, us) = (&mesh.node, mesh.node.name());
+    let borrowers = node.with_borrowed_nicknames();
+    let mut hosts = Vec::new();
+    for Member { name, nickname, .. } in node.members() {
+        if node.ipam().is_gone(name) {
+            continue;
+        }
+        let mut certain = if name == us { own.to_vec() } else { node.host_addresses(name) };
+        let mut claimed = Vec::new();
+        for address in node.announced_addresses(name).iter().map(SocketAddr::ip) {
+            if name == us || node.may_claim(name, address) {
+                certain.push(address);
+            } else if !mesh.refutes(name, address) {
+                claimed.push(address);
+            }
+        }
+        if name != us && borrowers.contains(&name) {
+            claimed.append(&mut certain);
+        }
+        let host = |addresses| Host::new(name.to_string(), &nickname, addresses);
+        hosts.push(host(certain));
+        hosts.extend((!claimed.is_empty()).then(|| host(claimed).claimed()));
+    }
+    hosts.into()
 }
 
 /// Refuses a ClusterNetworkPolicy while a member would ignore it, or while the members are unknown.

@@ -14,6 +14,7 @@
 //! | `peers` | the last known addresses of the other members, as JSON | when they change |
 //! | `addresses` | the addresses that Pods which have ended get back, as JSON | when they change |
 //! | `networks` | the routes of `weft route add`, and the shared addresses that Pods have taken, as JSON | before the reply to `route add` |
+//! | `claims` | the addresses in the host's LANs at which limited members were found or not, as JSON | when they change |
 //! | `settings` | the ConfigMap and the Node's labels with which the daemon has last worked, as JSON | when it has shown that |
 //! | `reset` | the new identity and the state that a reset keeps; deleted when the reset is complete | before a reset deletes anything |
 //!

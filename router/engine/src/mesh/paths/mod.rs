@@ -227,6 +227,14 @@ impl Paths {
         }
     }
 
+    /// Does the same, and gives up any other address to which the path should move.
+    pub(super) fn insist_on(&mut self, peer: PeerName, address: SocketAddr, now: Time) {
+        if let Some(paths) = self.peers.get_mut(&peer) {
+            paths.forget_better_except(address);
+        }
+        self.prefer(peer, address, now);
+    }
+
     /// Returns the path for packets to a peer, and the limit for datagrams on it.
     pub fn selected(&self, peer: PeerName) -> Option<(&Path, DatagramLimit)> {
         let selected = self.get(peer)?.selected()?;

@@ -200,6 +200,21 @@ impl PeerPaths {
         }
     }
 
+    /// Ends the attempts to move to another address than this one.
+    pub(in crate::mesh::paths) fn forget_better_except(&mut self, address: SocketAddr) {
+        self.better.take_if(|better| better.address != address);
+    }
+
+    /// Returns whether the peer replies on some path, but two attempts to move to this address have failed.
+    pub(in crate::mesh) fn is_silent_at(&self, address: SocketAddr, now: Time) -> bool {
+        let better = self.better.filter(|better| better.address == address);
+        self.is_established()
+            && better.is_some_and(|BetterAddress { due, pause, .. }| {
+                // Each attempt doubles the pause.
+                pause >= 4 * RETURN_PAUSES[0] && now + pause >= due + VALIDATION_TIMEOUT
+            })
+    }
+
     /// Tries the better address if that is due.
     pub(super) fn try_better_address(&mut self, now: Time) {
         let Some(better) = self.better.as_mut().filter(|better| better.due <= now) else { return };
