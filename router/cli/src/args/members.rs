@@ -112,6 +112,9 @@ pub(crate) struct LockArgs {
     /// File with the present secret of the mesh [default: the daemon's]
     #[arg(long, value_name = "FILE")]
     pub(crate) secret_file: Option<PathBuf>,
+    /// Lock a mesh again although members are unreachable; revocations that only they know are lost
+    #[arg(long)]
+    pub(crate) force: bool,
 }
 
 #[derive(Debug, Subcommand)]

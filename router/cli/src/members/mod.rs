@@ -3,6 +3,7 @@
 //! Statements of the mesh's authority are signed here, with the secret. The daemon receives only the
 //! statements, so operators can keep the secret of a locked mesh away from its nodes.
 
+mod lock;
 mod log;
 mod operator;
 mod revoke;
@@ -11,20 +12,15 @@ mod tokens;
 
 use std::path::Path;
 
-use ipnet::IpNet;
-use weft_api::error::ErrorCode;
-use weft_api::members::{Member, Membership, MembershipChange, OrdersRequest, Plan};
-use weft_api::networks::NetworkRow;
-use weft_api::{hex, path};
-use weft_client::{Client, ClientError};
+use weft_api::members::{Member, Membership, OrdersRequest, Plan};
+use weft_client::Client;
 use weft_crypto::{PeerName, Rights};
-use weft_gossip::{Statement, sign_order_again};
 
-use super::args::LockArgs;
-use super::{Failure, output};
+use super::Failure;
+pub(super) use lock::lock;
 pub(super) use log::log;
+use operator::why_unsupported;
 pub(super) use operator::{Operator, proposed};
-use operator::{read_authorities, why_unsupported};
 pub(super) use revoke::revoke;
 pub(super) use rights::member;
 pub(super) use tokens::token;
@@ -41,67 +37,6 @@ pub(super) async fn order(
     let mut operator = Operator::new(client, Some(secret_file)).await?;
     let (orders, _) = operator.ask(request).await?;
     operator.publish(&orders).await
-}
-
-/// Replaces the authority of the mesh by one whose secret the nodes do not know.
-pub(super) async fn lock(client: &Client, args: &LockArgs) -> Result<(), Failure> {
-    let mesh: Membership = client.get(path::MEMBERS).await?;
-    if mesh.on_kubernetes {
-        return Err(Failure::Failed(
-            "a mesh on Kubernetes cannot be locked: its nodes read the secret from the cluster, so \
-             new nodes could not join"
-                .to_owned(),
-        ));
-    }
-    let mut operator = Operator::new(client, args.secret_file.as_deref()).await?;
-    let new = read_authorities(&args.new_secret_file)?;
-    let [new] = new.as_slice() else {
-        return Err(Failure::Usage("the new secret file must contain one secret".to_owned()));
-    };
-    if new.key() == operator.authority.key() {
-        return Err(Failure::Usage(
-            "the file contains the present secret: create another one with `weft secret new`"
-                .to_owned(),
-        ));
-    }
-    let mesh = operator.mesh.clone();
-    let announced: Vec<NetworkRow> = match client.get(path::NETWORKS).await {
-        // An older daemon has no networks.
-        Err(ClientError::Api(error)) if error.code == ErrorCode::NotFound => Vec::new(),
-        rows => rows?,
-    };
-    let admit = |member: &Member| {
-        let node = peer(&member.peer)?;
-        // Only this node may write policies from now on.
-        let mut rights = Rights { policies: member.peer == mesh.name, ..rights_of(member) };
-        if !mesh.locked {
-            let own = announced.iter().filter(|row| row.gateway.peer == member.peer);
-            let all = own.map(|row| row.prefix).chain(rights.networks).collect();
-            rights.networks = IpNet::aggregate(&all).into_iter().collect();
-        }
-        let rights = check_capacity(rights)?;
-        Ok(Statement::Admit(node, Box::new(new.certify(node, rights))))
-    };
-    let admissions = mesh.members.iter().map(admit).collect::<Result<Vec<_>, Failure>>()?;
-    let members = u32::try_from(admissions.len()).unwrap_or(u32::MAX);
-    // New nodes accept grants to nodes that have gone only if the authority names them.
-    let gone = mesh.former.iter().map(|node| Ok(Statement::Revoke(peer(node)?)));
-    let gone = gone.collect::<Result<Vec<_>, Failure>>()?;
-    let confirmation = operator.confirmation()?;
-    let plan = operator.plan(MembershipChange { succession: true, ..Default::default() }).await?;
-    let kept = proposed(&plan.statements)?;
-
-    // The nodes accept the new authority's statements only after they know of the succession.
-    operator.publish(&[Statement::Succeed { authority: new.key(), members }]).await?;
-    operator.authority = new.clone();
-    operator.publish(&[kept, admissions, gone, confirmation].concat()).await?;
-    let again = |order: &String| sign_order_again(&hex::decode(order)?, new);
-    operator.publish_signed(mesh.orders.iter().filter_map(again).collect()).await?;
-    output::print(&format!(
-        "the mesh is locked, with {members} members: keep {} away from the nodes, and delete the \
-         old secret file on each of them\n",
-        args.new_secret_file.display()
-    ))
 }
 
 /// Refuses rights that do not fit into a certificate.

@@ -12,6 +12,7 @@ use super::merge::plan_merge;
 use super::removal::removal_orders;
 use crate::errors::invalid;
 use crate::naming::{known_nodes, named};
+use crate::networks::exits_naming_heirs;
 use crate::policy::parse::name_of;
 
 /// Returns the unsigned orders for removals and merges, and the statements that a change of the membership needs.
@@ -48,7 +49,15 @@ fn plan(node: &Node, change: &MembershipChange, now: Time) -> Result<Plan, Error
         demoted: parse(&change.demoted)?,
         is_succession: change.succession,
     };
-    let plan = node.plan(&change, now);
+    let mut plan = node.plan(&change, now);
+    let exits = exits_naming_heirs(node, now);
+    if plan.is_supported
+        && !exits.is_empty()
+        && (change.is_succession || !change.demoted.is_empty())
+    {
+        let written = node.plan_objects(exits, now);
+        plan.statements.extend(written.map_err(|error| invalid(error.to_string()))?);
+    }
     let names = |nodes: Vec<PeerName>| nodes.into_iter().map(|it| named(node, it)).collect();
     let object = |write: &ObjectWrite| KeptObject {
         id: name_of(&write.key),

@@ -29,7 +29,11 @@ pub(super) fn read(node: &Node, now: Time) -> BTreeMap<String, Exit> {
 }
 
 fn has_left(node: &Node, peer: PeerName) -> bool {
-    node.ipam().is_gone(peer) || node.ipam().is_removed(peer) || node.trust().is_revoked(peer)
+    // An exit that has outlived its mesh names nodes that were never members of this one.
+    !node.is_member(peer)
+        || node.ipam().is_gone(peer)
+        || node.ipam().is_removed(peer)
+        || node.trust().is_revoked(peer)
 }
 
 /// Returns the members with the nickname that a node of an exit had, each with whether it may take its place. A member chooses
@@ -42,25 +46,45 @@ pub(super) fn namesakes(node: &Node, exit: &Exit, former: PeerName) -> Vec<(Peer
     present.filter_map(|peer| Some((peer, node.rights_of(peer)?.policies))).collect()
 }
 
+/// Returns the nodes of an exit. With `has_heirs`, a node that has left is replaced by its namesakes, if it has any.
+fn present_nodes(node: &Node, exit: &Exit, has_heirs: bool) -> Vec<PeerName> {
+    let mut found = Vec::new();
+    for named in exit.via.iter().take(MAX_NODES).filter_map(|name| name.parse().ok()) {
+        let is_vacant = has_heirs && has_left(node, named);
+        let heirs = if is_vacant { namesakes(node, exit, named) } else { Vec::new() };
+        let mut heirs = heirs.into_iter().filter(|(_, may)| *may).map(|(heir, _)| heir).peekable();
+        let former = heirs.peek().is_none().then_some(named);
+        for peer in heirs.chain(former) {
+            found.extend((!found.contains(&peer) && found.len() < MAX_NODES).then_some(peer));
+        }
+    }
+    found
+}
+
+/// Returns the writes that make exits name the namesakes which serve them. A lock takes the right by which they do.
+pub(crate) fn exits_naming_heirs(node: &Node, now: Time) -> Vec<(ObjectKey, Option<Vec<u8>>)> {
+    let rewritten = |(name, mut exit): (String, Exit)| {
+        let present = present_nodes(node, &exit, true);
+        if present == present_nodes(node, &exit, false) {
+            return None;
+        }
+        let nickname = |peer: &PeerName| Some((peer.to_string(), node.nickname(*peer)?.to_owned()));
+        exit.via = present.iter().map(PeerName::to_string).collect();
+        exit.nicknames.extend(present.iter().filter_map(nickname));
+        exit.nicknames.retain(|peer, _| exit.via.contains(peer));
+        Some((key_of(name), Some(serde_json::to_vec(&exit).ok()?)))
+    };
+    read(node, now).into_iter().filter_map(rewritten).collect()
+}
+
+fn key_of(name: String) -> ObjectKey {
+    ObjectKey { kind: EXIT_KIND.to_owned(), namespace: String::new(), name }
+}
+
 impl Networks {
-    /// Returns the present nodes of each exit. A node that has left is replaced by its namesakes, if it has any.
+    /// Returns the present nodes of each exit.
     pub(super) fn find_exit_nodes(&self, node: &Node) -> BTreeMap<String, Vec<PeerName>> {
-        let nodes = |name: &String, exit: &Exit| {
-            let mut found = Vec::new();
-            for named in exit.via.iter().take(MAX_NODES).filter_map(|it| it.parse().ok()) {
-                let is_vacant = has_left(node, named) && !self.cluster.exits.contains_key(name);
-                let heirs = if is_vacant { namesakes(node, exit, named) } else { Vec::new() };
-                let mut heirs =
-                    heirs.into_iter().filter(|(_, may)| *may).map(|(heir, _)| heir).peekable();
-                let former = heirs.peek().is_none().then_some(named);
-                for peer in heirs.chain(former) {
-                    found.extend(
-                        (!found.contains(&peer) && found.len() < MAX_NODES).then_some(peer),
-                    );
-                }
-            }
-            found
-        };
+        let nodes = |name, exit| present_nodes(node, exit, !self.cluster.exits.contains_key(name));
         self.exits.iter().map(|(name, exit)| (name.clone(), nodes(name, exit))).collect()
     }
 
@@ -142,11 +166,7 @@ impl Engine {
             .and_then(|exit| require_level(node, now).map(|()| exit))
         {
             Ok(exit) => {
-                let key = ObjectKey {
-                    kind: EXIT_KIND.to_owned(),
-                    namespace: String::new(),
-                    name: request.name.clone(),
-                };
+                let key = key_of(request.name.clone());
                 let body = exit.and_then(|exit| serde_json::to_vec(&exit).ok());
                 self.policy.write_other(caller, key, body, request.can_sign, node, now);
             }

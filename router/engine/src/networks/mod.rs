@@ -45,7 +45,7 @@ use crate::errors::not_ready;
 use crate::orders::Orders;
 use crate::output::{HeldReply, Output};
 use crate::{HostAtStart, Mesh, Pods, Policy, Settings};
-pub(crate) use exit_objects::EXIT_KIND;
+pub(crate) use exit_objects::{EXIT_KIND, exits_naming_heirs};
 pub(crate) use nodes::ClusterView;
 pub use own::SavedNetworks;
 use view::Offer;
