@@ -42,6 +42,25 @@ impl Ipam {
         Ok(self.content(OrderKind::Merge { from, into }))
     }
 
+    /// Returns whether a node was removed from a ring that was merged into `ring`, and has not come along.
+    pub(super) fn stays_removed(&self, ring: RingId, node: PeerName) -> bool {
+        let is_absent = || node != self.config.name && !self.reachable.contains(&node);
+        let mut removals = self.orders.removals_before_merge(ring, node);
+        removals.any(|removal| self.ring_of(node) == Some(removal.ring) || is_absent())
+    }
+
+    /// Returns the absent nodes that this one has removed from a merged ring, but that are owners in the remaining one.
+    pub fn removals_to_repeat(&self) -> Vec<PeerName> {
+        let Some(ring) = &self.ring else { return Vec::new() };
+        let is_lost = |node: &PeerName| {
+            let mut removals = self.orders.removals_before_merge(ring.id, *node);
+            removals.any(|removal| removal.heir == self.config.name)
+                && !self.reachable.contains(node)
+                && !self.is_removed(*node)
+        };
+        ring.participants().filter(is_lost).collect()
+    }
+
     /// Returns the size of a ring, for comparison: its nodes, then its addresses in use. The ID decides between equals.
     fn size_of(&self, ring: RingId) -> (usize, u64, Reverse<RingId>) {
         let is_own = self.own_ring.id() == Some(ring);

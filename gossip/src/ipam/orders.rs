@@ -148,6 +148,16 @@ impl Orders {
         self.removals.get(*self.removed.get(&(ring, node))?)
     }
 
+    /// Returns the removals of a node from the rings that were merged into `ring`.
+    pub(super) fn removals_before_merge(
+        &self,
+        ring: RingId,
+        node: PeerName,
+    ) -> impl Iterator<Item = &Removal> {
+        let merged = self.merged.keys().filter(move |from| self.remaining_ring(**from) == ring);
+        merged.filter_map(move |from| self.removal_of(*from, node))
+    }
+
     /// Returns whether another ring was merged into `ring`.
     pub(super) fn has_merged_into(&self, ring: RingId) -> bool {
         self.merged.keys().any(|from| self.remaining_ring(*from) == ring)

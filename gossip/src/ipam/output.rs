@@ -71,7 +71,10 @@ impl Ipam {
     pub fn is_gone(&self, name: PeerName) -> bool {
         // A node that never had addresses needs no heir, and only announces that it leaves.
         let has_resigned = || self.peers.get(&name).is_some_and(|peer| peer.record.has_resigned());
-        let is_gone = |ring: &Ring| ring.has_heir(name) || !ring.takes_part(name) && has_resigned();
+        let is_gone = |ring: &Ring| {
+            ring.has_heir(name)
+                || !ring.takes_part(name) && (has_resigned() || self.stays_removed(ring.id, name))
+        };
         self.ring.as_ref().is_some_and(is_gone)
     }
 

@@ -6,7 +6,7 @@ use weft_crypto::PeerName;
 
 use super::Node;
 use crate::{
-    LogEntry, Record, Statement, Time, codec,
+    LogEntry, ObjectKey, Record, Statement, Time, codec,
     ipam::{MergeError, OrderContent, OrderKind, RemoveError},
     statement,
 };
@@ -96,6 +96,12 @@ impl Node {
         let pods = clashes.map(|(node, pod)| (node, pod.namespace, pod.name));
         let moves = self.ipam.ring_of(self.name) == Some(from);
         Ok(MergePlan { moves, nodes, pods: pods.collect(), order })
+    }
+
+    /// Returns the objects of which one side of a merge loses its version, each with the writer of the one that counts.
+    pub fn replaced_objects(&self, plan: &MergePlan, now: Time) -> Vec<(ObjectKey, PeerName)> {
+        let moves = |writer| plan.nodes.contains(&writer);
+        self.shared.objects.contested(moves, self.shared.wall(now)).collect()
     }
 
     /// Merges two rings. A Pod that loses its address causes an [`crate::Event::AddressesRevoked`] and a warning that names

@@ -6,7 +6,8 @@
 use weft_crypto::PeerName;
 
 use super::{
-    ObjectValue, ObjectVersion, Objects, Place, Slot, greatest, greatest_shared, is_acceptable,
+    ObjectValue, ObjectVersion, Objects, Place, Slot, greatest, greatest_of, greatest_shared,
+    is_acceptable,
     types::{ObjectKey, ObjectWrite, Stamp},
 };
 use crate::ipam::OrderId;
@@ -99,6 +100,24 @@ impl Objects {
         self.held.iter().filter_map(move |(key, places)| {
             let (place, version) = greatest(places, wall)?;
             Some((write_of(key, version), matches!(place, Place::Statement(_))))
+        })
+    }
+
+    /// Returns the objects that two groups of writers have with different content, each with the writer whose version
+    /// counts. A deletion that was overruled is no loss.
+    pub(crate) fn contested(
+        &self,
+        is_first: impl Fn(PeerName) -> bool,
+        wall: u64,
+    ) -> impl Iterator<Item = (ObjectKey, PeerName)> {
+        self.held.iter().filter_map(move |(key, places)| {
+            let (_, winner) = greatest(places, wall)?;
+            let others = places
+                .iter()
+                .filter(|(_, other)| is_first(other.writer) != is_first(winner.writer));
+            let (_, loser) = greatest_of(others, wall)?;
+            (loser.body.is_some() && loser.body != winner.body)
+                .then(|| (key.clone(), winner.writer))
         })
     }
 

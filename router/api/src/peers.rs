@@ -73,6 +73,9 @@ pub struct MergeReply {
     /// The Pods that lose their addresses, because Pods in the remaining ring have the same ones.
     #[serde(default)]
     pub pods: Vec<MovedPod>,
+    /// The policies, namespaces and exits that both meshes had with different content, as text for people.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaced: Vec<String>,
 }
 
 /// A Pod that loses its addresses in a merge.

@@ -41,6 +41,10 @@ fn describe(reply: &MergeReply, dry_run: bool) -> String {
             text += &format!("  {}/{} on {node}\n", pod.namespace, pod.name);
         }
     }
+    if !reply.replaced.is_empty() {
+        text += "both meshes had these, and only the later version is in force; apply the other under a new name:\n";
+        text.extend(reply.replaced.iter().map(|object| format!("  {}\n", render::clean(object))));
+    }
     text
 }
 
@@ -58,7 +62,13 @@ mod tests {
             nickname: nickname.to_owned(),
         };
         let peer = node("b", "h2");
-        let stays = MergeReply { moves: false, nodes: vec![peer.clone()], pods: Vec::new(), peer };
+        let stays = MergeReply {
+            moves: false,
+            nodes: vec![peer.clone()],
+            pods: Vec::new(),
+            replaced: Vec::new(),
+            peer,
+        };
         assert_eq!(
             describe(&stays, false),
             "the nodes in the ring of bbbbbbbbbb(h2) join this mesh's ring: bbbbbbbbbb(h2)\n\

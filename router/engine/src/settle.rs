@@ -28,6 +28,7 @@ impl Engine {
                 again = true;
             }
             again |= self.mesh.settle_members(now);
+            again |= self.membership.repeat_removals(&mut self.mesh.node, now);
             self.membership.drive_reset(&self.mesh, &self.pods, now);
             again |= self.membership.remove_absent(
                 &mut self.mesh.node,

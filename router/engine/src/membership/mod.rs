@@ -33,6 +33,8 @@ pub(super) use statements::{describe_membership, publish_statements};
 pub(super) struct Membership {
     resetting: Option<PendingReset>,
     absent: ephemeral::Absent,
+    /// The ring that this node was last in.
+    ring: Option<weft_gossip::ipam::RingId>,
     /// Whether a reset has created this node, and nothing depends on its identity yet.
     pub(super) is_provisional: bool,
     /// The time of day in seconds since the Unix epoch; 0 until it is first set.
