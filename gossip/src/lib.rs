@@ -59,6 +59,7 @@ pub use crate::{
     membership::{LinkState, LinkView, Member},
     node::condition::Condition,
     node::ephemeral::MIN_ABSENCE,
+    node::inheritance::Inheritance,
     node::networks::{Announcement, Behind, Networks},
     node::reach::{Evidence, Health, Reach},
     node::{Concern, MembershipChange, MergePlan, Node, Plan, host_of},

@@ -47,7 +47,11 @@ impl Local for Daemon {
         Box::pin(async { daemon::enrol(config, token).await.map_err(|error| error.to_string()) })
     }
 
-    fn reset(&self, data_dir: &Path, force: bool) -> Result<(Option<PeerName>, PeerName), String> {
+    fn reset(
+        &self,
+        data_dir: &Path,
+        force: bool,
+    ) -> Result<(Option<PeerName>, PeerName, Vec<String>), String> {
         daemon::reset_data_dir(data_dir, force).map_err(|error| error.to_string())
     }
 

@@ -101,6 +101,11 @@ impl Ipam {
         self.own_ring.is_some() && !self.own_ring.is_tentative()
     }
 
+    /// Returns the ring that this node is in or would join, unless it is its own and nobody has used it.
+    pub(crate) fn lasting_ring(&self) -> Option<RingId> {
+        self.current_ring().filter(|_| !self.own_ring.is_tentative()).map(|ring| ring.id)
+    }
+
     /// Returns the ring that a node is in.
     pub fn ring_of(&self, name: PeerName) -> Option<RingId> {
         if name == self.config.name {

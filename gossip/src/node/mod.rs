@@ -16,6 +16,7 @@ mod exchange;
 mod fetch;
 mod forgotten;
 mod host;
+pub(crate) mod inheritance;
 mod joins;
 mod levels;
 mod links;
@@ -137,6 +138,7 @@ pub struct Node {
     routes_generation: u64,
     forgotten: Forgotten,
     disputes: Disputes,
+    inheriting: Option<inheritance::Inheriting>,
     stats: Stats,
 }
 
@@ -219,6 +221,7 @@ impl Node {
             routes_generation: 0,
             forgotten: Forgotten::default(),
             disputes: Disputes::default(),
+            inheriting: None,
             stats: Stats::default(),
         };
         node.update_ledger_room();

@@ -3,15 +3,19 @@
 //! At the first feature level, a snapshot is an encoded [`Snapshot`]. At any other, [`MARK`] and an encoded [`Writer`] come
 //! first. So every release can tell whether it can read the state, and the first one refuses it.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use bincode::{Decode, Encode};
-use weft_crypto::PeerName;
+use weft_crypto::{AuthorityKey, PeerName};
 
 use crate::{
     DecodeError, Level, RestoreError, Saved, Writer,
     codec::{self, Fields},
     ipam::{IpamChange, IpamSnapshot},
+    membership::NodeRecord,
     record::{Key, Kind, Record, SignedRecord},
 };
 
@@ -62,6 +66,18 @@ impl Saved {
     /// Returns the software that wrote the state.
     pub fn writer(&self) -> Writer {
         split(&self.snapshot).map(|(writer, _)| writer).unwrap_or_default()
+    }
+
+    /// Returns the authorities of the certificates in saved [records of other nodes](crate::Node::peer_records).
+    pub fn authorities(&self) -> BTreeSet<AuthorityKey> {
+        let parts = std::iter::once(&self.snapshot).chain(&self.appended);
+        let records = parts.flat_map(|part| decode_peer_records(part).unwrap_or_default());
+        let nodes = records.filter(|record| record.key().kind == Kind::NODE);
+        let mut all = BTreeSet::new();
+        for node in nodes.filter_map(|record| record.content::<NodeRecord>().ok().flatten()) {
+            all.extend(node.credentials.0.iter().map(|shown| shown.authority));
+        }
+        all
     }
 
     /// Returns the ranges of the ring that this node is in, separated by commas. Returns `None` if it is in none, or if the

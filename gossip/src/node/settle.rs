@@ -19,6 +19,7 @@ impl Node {
         self.drain_ipam();
         self.raise_level();
         self.settle_catch_up();
+        self.settle_inheritance(now);
         self.commit_own(now);
         self.settle_retained(now);
         self.release_outcomes();

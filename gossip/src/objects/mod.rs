@@ -95,6 +95,8 @@ type Versions = BTreeMap<Place, ObjectVersion>;
 /// The place of a version. Of equal versions, that in the last place counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Place {
+    /// Kept through a reset, and neither shared nor dropped yet.
+    Inherited,
     Retained,
     Record(RecordSlot),
     Statement(OrderId),
@@ -354,7 +356,7 @@ fn greatest(places: &Versions, wall: u64) -> Option<(Place, &ObjectVersion)> {
 
 /// Returns the version that counts on a node which retains none.
 fn greatest_shared(places: &Versions, wall: u64) -> Option<(Place, &ObjectVersion)> {
-    greatest_of(places.iter().filter(|(place, _)| **place != Place::Retained), wall)
+    greatest_of(places.iter().filter(|(place, _)| **place > Place::Retained), wall)
 }
 
 fn greatest_of<'a>(

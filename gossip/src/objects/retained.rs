@@ -24,6 +24,19 @@ impl Objects {
         self.insert(Place::Retained, write);
     }
 
+    /// Adds a version that a reset has kept.
+    pub(crate) fn add_inherited(&mut self, write: ObjectWrite) {
+        self.insert(Place::Inherited, write);
+    }
+
+    /// Removes all such versions.
+    pub(crate) fn remove_inherited(&mut self) {
+        self.held.retain(|_, places| {
+            places.remove(&Place::Inherited);
+            !places.is_empty()
+        });
+    }
+
     fn insert(&mut self, place: Place, ObjectWrite { key, stamp, writer, body }: ObjectWrite) {
         let version = ObjectVersion::new(&key, stamp, writer, body);
         self.held.entry(key).or_default().insert(place, version);

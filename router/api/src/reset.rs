@@ -37,4 +37,7 @@ pub struct ResetReply {
     /// Whether the new identity can join only with a token. Then the daemon ends.
     #[serde(default)]
     pub needs_token: bool,
+    /// The policies, exits, routes and rights that are kept or lost, as lines for people.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }

@@ -33,9 +33,13 @@ pub trait Local {
         token: &'a JoinToken,
     ) -> LocalBoxFuture<'a, Result<(), String>>;
 
-    /// Replaces the node of a data directory by a new one. Returns the name of the former node, if it could be read, and
-    /// the new name.
-    fn reset(&self, data_dir: &Path, force: bool) -> Result<(Option<PeerName>, PeerName), String>;
+    /// Replaces the node of a data directory by a new one. Returns the name of the former node, if it could be read,
+    /// the new name, and notes for the operator.
+    fn reset(
+        &self,
+        data_dir: &Path,
+        force: bool,
+    ) -> Result<(Option<PeerName>, PeerName, Vec<String>), String>;
 
     /// Removes interfaces, rules and state of a daemon that has ended. Returns what it has removed.
     fn uninstall<'a>(

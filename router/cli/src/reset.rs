@@ -54,10 +54,15 @@ fn describe(reply: &ResetReply) -> String {
             render::name(former, "")
         ));
     }
+    text.push_str(&lines(&reply.notes));
     if reply.needs_token {
         text.push_str(&format!("the daemon ends, because {LEFT_MESH}\n"));
     }
     text
+}
+
+fn lines(notes: &[String]) -> String {
+    notes.iter().map(|note| format!("{}\n", render::clean(note))).collect()
 }
 
 /// Waits until the daemon answers with its new name.
@@ -73,7 +78,7 @@ fn await_restart(client: &Client, name: &str) -> Result<(), Failure> {
 
 fn offline(client: &Client, args: &ResetArgs, local: &dyn Local) -> Result<(), Failure> {
     let dir = data_dir(client.socket(), args)?;
-    let (former, name) = local.reset(&dir, args.force).map_err(Failure::Failed)?;
+    let (former, name, notes) = local.reset(&dir, args.force).map_err(Failure::Failed)?;
     let (dir, now) = (dir.display(), render::name(&name.to_string(), ""));
     output::print(&match former.map(|former| former.short()) {
         Some(former) => format!(
@@ -81,7 +86,8 @@ fn offline(client: &Client, args: &ResetArgs, local: &dyn Local) -> Result<(), F
              run `weft member remove {former}` on another node to release the addresses that it owned{IF_LOCKED}\n"
         ),
         None => format!("no daemon is running; the node in {dir} is now {now}\n"),
-    })
+    })?;
+    output::print(&lines(&notes))
 }
 
 /// Returns the data directory of a daemon that is not running. Several nodes can share a machine,

@@ -89,7 +89,7 @@ pub use link::{
     virtual_address,
 };
 use membership::Membership;
-pub use membership::{SavedMembership, plan_orders, statement_log};
+pub use membership::{SavedMembership, plan_orders, reset_notes, statement_log};
 pub use mesh::{
     Fault, LinkDecision, LinkInfo, Listening, Mesh, PeerLink, PeerPaths, Presence, SavedClaims,
     SharedSettings,
@@ -126,6 +126,8 @@ pub struct Restored {
     pub peers: SavedPeers,
     /// The results of testing members' addresses in the host's LANs.
     pub claims: SavedClaims,
+    /// The shared objects that a reset has kept.
+    pub inheritance: Option<weft_gossip::Inheritance>,
     /// The policies, namespaces and Pods that other nodes published.
     pub peer_records: Saved,
     /// The cached state of the Kubernetes API. It is ignored outside of API mode.
@@ -247,6 +249,9 @@ impl Engine {
             _ => engine.settings.launch_peers.clone(),
         };
         engine.mesh.claims = restored.claims;
+        if let Some(inheritance) = restored.inheritance {
+            engine.mesh.node.inherit(inheritance, now);
+        }
         engine.mesh.set_targets(targets, now);
         engine.save_targets();
         engine.mesh.update_candidates(now);

@@ -28,11 +28,13 @@ pub enum Kind {
     Networks = 10,
     /// The addresses in the host's LANs at which members were found, or not.
     Claims = 11,
+    /// The shared objects that a reset has kept.
+    Inheritance = 12,
 }
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Gossip,
         Self::Attachments,
         Self::Targets,
@@ -44,6 +46,7 @@ impl Kind {
         Self::Addresses,
         Self::Networks,
         Self::Claims,
+        Self::Inheritance,
     ];
 
     /// Returns whether this kind is in the journal. Each other kind has its own file.
@@ -65,6 +68,7 @@ impl Kind {
             Self::Addresses => "addresses",
             Self::Networks => "networks",
             Self::Claims => "claims",
+            Self::Inheritance => "inheritance",
         }
     }
 

@@ -16,6 +16,14 @@ impl Engine {
             let before = self.outputs.len();
             self.mesh.settle_paths(now);
             self.saving.write_node(&mut self.mesh.node);
+            if self.mesh.node.take_inherited() {
+                let what = weft_gossip::DiskWrite::Snapshot(Vec::new());
+                self.outputs.push_back(Output::Save {
+                    kind: crate::Kind::Inheritance,
+                    token: 0,
+                    what,
+                });
+            }
             let mut again = self.pods.settle(&mut self.mesh.node, now);
             self.policy.settle(&mut self.mesh.node, now);
             self.mesh.send_gossip();

@@ -22,6 +22,7 @@
 //! | `privileges` | the child process that keeps `CAP_SYS_ADMIN` |
 //! | `enrol` | redeems a join token for a daemon that is started later |
 //! | `reset` | `weft reset` without a running daemon |
+//! | `inheritance` | the policies and exits that a reset keeps |
 //! | `uninstall` | `weft uninstall` |
 //! | `pod` | the daemon as a Pod of the DaemonSet |
 //! | `declared` | starts it with the cluster's ConfigMap, or with its last good settings |
@@ -39,6 +40,7 @@ mod dns;
 mod docker;
 mod enrol;
 mod error;
+mod inheritance;
 pub mod links;
 mod machine;
 mod metrics;

@@ -11,11 +11,14 @@ use super::store::{Store, StoreError, format0};
 
 /// Replaces the node of a data directory by a new one. The targets are kept. The Pods of the former node are kept as
 /// disconnected, so that they can be detached. Its address ranges must be released with `weft member remove` on another node.
-/// Returns the name of the former node, if it could be read, and the name of the new one.
+/// Returns the name of the former node, if it could be read, the name of the new one, and notes for the operator.
 ///
 /// # Errors
 /// The directory has no node or cannot be used, or Pods may be attached and `force` is not set. Nothing was changed.
-pub fn reset_data_dir(dir: &Path, force: bool) -> Result<(Option<PeerName>, PeerName), Diagnosis> {
+pub fn reset_data_dir(
+    dir: &Path,
+    force: bool,
+) -> Result<(Option<PeerName>, PeerName, Vec<String>), Diagnosis> {
     let no_state = Diagnosis::new(format!("{} contains no state of a node", dir.display()))
         .advise("set --data-dir to the right directory");
     if !dir.is_dir() {
@@ -44,7 +47,8 @@ pub fn reset_data_dir(dir: &Path, force: bool) -> Result<(Option<PeerName>, Peer
             .advise("start the daemon and delete them first")
             .advise("use --force, which leaves them without addresses"));
     }
-    Ok((former, store.reset(disconnected(attachments))?))
+    let (inheritance, notes) = super::inheritance::collect(&store);
+    Ok((former, store.reset(disconnected(attachments), inheritance.as_ref())?, notes))
 }
 
 /// Replaces the node by a new one that knows no peers. Of its Pods, only those with one of these interfaces are kept, to be

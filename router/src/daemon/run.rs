@@ -398,9 +398,16 @@ fn reset(
     was_connected: bool,
 ) -> Result<ExitReason, LaunchError> {
     let Reset { cause, former, left_behind, cut_off, disconnected } = request;
+    let (inheritance, notes) = match cause {
+        ResetCause::Request(_) | ResetCause::Stop => super::inheritance::collect(store),
+        // The mesh lives on.
+        ResetCause::Returned | ResetCause::OtherCluster | ResetCause::Copy { .. } => {
+            (None, Vec::new())
+        }
+    };
     let result = match cause {
         ResetCause::OtherCluster => store.reset_to_nothing(disconnected),
-        _ => store.reset(disconnected),
+        _ => store.reset(disconnected, inheritance.as_ref()),
     };
     match cause {
         ResetCause::Returned | ResetCause::OtherCluster => {
@@ -416,6 +423,7 @@ fn reset(
                     left_behind,
                     cut_off,
                     needs_token: !may_rejoin,
+                    notes,
                 }),
                 Err(e) => Err(ErrorBody { code: ErrorCode::Internal, message: e.to_string() }),
             });

@@ -41,7 +41,7 @@ use super::proof::Proof;
 use super::random::random;
 use super::run::{Inputs, Running};
 use super::settings::{gossip_config, keep_used_level, kernel_settings, limit_warning, settings};
-use super::store::{Recovered, Store, Writer, format0};
+use super::store::{Recovered, Store, Writer, format0, read_inheritance};
 use super::takeover::open_store;
 use super::traffic::History;
 
@@ -406,6 +406,7 @@ fn restore(
         claims: claims.unwrap_or_default(),
         peer_records: recovered.saved.remove(&Kind::PeerRecords).unwrap_or_default(),
         kubernetes,
+        inheritance: read_inheritance(store.dir())?.filter(|_| !api_mode),
         moved: None,
         host: None,
     })

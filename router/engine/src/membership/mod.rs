@@ -5,13 +5,14 @@
 //! | `statements`, `plans` | the statements of the mesh's authority: those that it has signed, and those that it should |
 //! | `removal`, `merge` | `weft member remove` and `weft merge` |
 //! | `ephemeral` | removes nodes after the absence that they have stated |
-//! | `reset` | `weft reset`: this node leaves |
+//! | `reset`, `reset_notes` | `weft reset`: this node leaves, and says what is kept and lost |
 
 mod ephemeral;
 mod merge;
 mod plans;
 mod removal;
 mod reset;
+mod reset_notes;
 mod statements;
 
 use std::collections::VecDeque;
@@ -25,6 +26,7 @@ use crate::saved::Kind;
 pub use plans::plan_orders;
 pub(super) use removal::removal_list;
 use reset::PendingReset;
+pub use reset_notes::reset_notes;
 pub use statements::{SavedMembership, statement_log};
 pub(super) use statements::{describe_membership, publish_statements};
 

@@ -147,7 +147,7 @@ fn describe(statement: &Statement) -> Description {
 }
 
 /// Returns how rights differ from those of an ordinary member.
-fn describe_rights(rights: &Rights) -> String {
+pub(super) fn describe_rights(rights: &Rights) -> String {
     let namespaces =
         rights.namespaces.as_ref().map(|names| names.iter().cloned().collect::<Vec<_>>());
     let networks: Vec<_> = rights.networks.iter().map(ToString::to_string).collect();

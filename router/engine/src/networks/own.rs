@@ -24,7 +24,7 @@ use crate::{Mesh, Pods, Policy};
 #[serde(default)]
 pub struct SavedNetworks {
     /// The routes of `weft route add`.
-    routes: Vec<LanRoute>,
+    pub(crate) routes: Vec<LanRoute>,
     /// The shared prefixes that a Pod of this node has taken: its MAC address, and the rank of the announcement.
     claims: BTreeMap<IpNet, ([u8; 6], u32)>,
     /// The announced prefixes of Pods, each with the address that its Pod has or had.
@@ -112,6 +112,10 @@ impl Networks {
         for own in public.announced.iter_mut().filter(|it| matches!(it.behind, Behind::Host { .. }))
         {
             own.is_down |= !translated.contains(&own.prefix);
+        }
+        if self.exits.len() > self.cluster.exits.len() {
+            // A reset may have brought them into a new mesh.
+            mesh.node.require(Feature::NETWORKS.level, now);
         }
         if !public.announced.is_empty() && !mesh.node.require(Feature::NETWORKS.level, now) {
             public.announced.clear();

@@ -65,6 +65,13 @@ fn restore(
     let identity = store::read_identity(dir)?.unwrap_or_else(|| Identity::from_seed(random()));
     let identity = Arc::new(identity);
     let trust = saved_trust(dir, secrets, &identity)?.unwrap_or_default();
+    let inheritance = store::read_inheritance(dir)?.unwrap_or_default();
+    if secrets.is_some() && trust.authorities.iter().any(|key| inheritance.has_replaced(*key)) {
+        let cause = "this host was reset in a locked mesh, but has a secret from before the lock: a mesh with that \
+                     secret would lack all limits of members, and admit revoked nodes";
+        let fix = "if all nodes were reset, start with a new secret as docs/howto/change-the-address-range.md describes";
+        return Err(Diagnosis::new(cause).advise("join with a token").advise(fix));
+    }
     Permits::load(dir.clone(), identity.clone())?;
     let attachments = recovered.saved.remove(&Kind::Attachments).unwrap_or_default();
     read_attachments(&attachments).map_err(|_| store::invalid_json(dir, Kind::Attachments))?;

@@ -15,6 +15,7 @@
 //! | `addresses` | the addresses that Pods which have ended get back, as JSON | when they change |
 //! | `networks` | the routes of `weft route add`, and the shared addresses that Pods have taken, as JSON | before the reply to `route add` |
 //! | `claims` | the addresses in the host's LANs at which limited members were found or not, as JSON | when they change |
+//! | `inheritance` | the shared objects of the former node; empty once the new one knows its mesh | by a reset |
 //! | `settings` | the ConfigMap and the Node's labels with which the daemon has last worked, as JSON | when it has shown that |
 //! | `reset` | the new identity and the state that a reset keeps; deleted when the reset is complete | before a reset deletes anything |
 //!
@@ -63,6 +64,7 @@ use crate::daemon::random::random;
 pub(super) use future::check_versions;
 pub(super) use inspect::{check_owner, check_unlocked, inspect};
 pub(super) use journal::{Journal, Recovered};
+pub(super) use reset::read_inheritance;
 pub use sync_journal::SyncJournal;
 pub(super) use writer::{SavedUpTo, WriteRequest, WriteResult, Writer};
 

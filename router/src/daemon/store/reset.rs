@@ -6,10 +6,13 @@
 
 use std::fs;
 use std::io;
+use std::path::Path;
 
 use weft_api::attach::Attachment;
+use weft_api::hex;
 use weft_crypto::{Identity, PeerName};
 use weft_engine::{Kind, SavedPeers, SavedTargets};
+use weft_gossip::Inheritance;
 
 use super::journal::{CHECKPOINT, JOURNAL, Journal, write_checkpoint};
 use super::{
@@ -26,6 +29,9 @@ struct KeptState {
     attachments: Vec<Attachment>,
     targets: Option<SavedTargets>,
     peers: SavedPeers,
+    /// The encoded [`Inheritance`], in hex.
+    #[serde(default)]
+    inheritance: Option<String>,
 }
 
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -36,15 +42,17 @@ struct Reset {
 
 impl Store {
     /// Creates a new identity and returns its name. Deletes the node's files except the targets, the addresses of other
-    /// members, and these attachments.
+    /// members, these attachments and the inheritance.
     ///
     /// # Errors
     /// The directory cannot be written. It is unchanged, or the next [`Store::open`] completes the reset.
     pub(in crate::daemon) fn reset(
         &self,
         attachments: Vec<Attachment>,
+        inheritance: Option<&Inheritance>,
     ) -> Result<PeerName, StoreError> {
         let kept = KeptState {
+            inheritance: inheritance.map(|inheritance| hex::encode(&inheritance.encode())),
             attachments,
             // Damaged files are dropped. The command line also contains peers.
             targets: self.load_json(Kind::Targets).unwrap_or_default(),
@@ -98,6 +106,9 @@ impl Store {
         if let Some(targets) = &kept.targets {
             self.save_json(Kind::Targets, targets)?;
         }
+        if let Some(bytes) = kept.inheritance.as_deref().and_then(hex::decode) {
+            envelope::write(&self.dir, Kind::Inheritance.file_name(), &bytes)?;
+        }
         let generation = Journal::recover(&self.dir)?.0.rotate()?;
         let attachments = vec![(Kind::Attachments, json(&kept.attachments))];
         write_checkpoint(&self.dir, generation, &attachments)?;
@@ -114,6 +125,14 @@ impl Store {
             Err(source) => Err(StoreError::Io { action: "read", path, source }),
         }
     }
+}
+
+/// Reads the inheritance from the last reset, if the node still needs it.
+pub(in crate::daemon) fn read_inheritance(dir: &Path) -> Result<Option<Inheritance>, StoreError> {
+    let name = Kind::Inheritance.file_name();
+    let bytes = envelope::read(dir, name)?.filter(|bytes| !bytes.is_empty());
+    let decoded = bytes.as_deref().map(Inheritance::decode).transpose();
+    decoded.map_err(|_| StoreError::damaged(dir, name, "invalid content"))
 }
 
 /// Returns whether a file belongs to the state of a node, or is a temporary copy of such a file. The directory may also have
@@ -139,7 +158,7 @@ mod tests {
     use crate::daemon::store::frame;
 
     /// Appends state of the former node to the journal.
-    fn write_old(dir: &std::path::Path) {
+    fn write_old(dir: &Path) {
         let mut body = Vec::new();
         frame::put_entry(&mut body, Kind::Gossip, &DiskWrite::Snapshot(b"old".to_vec())).unwrap();
         Journal::recover(dir).unwrap().0.append(&body).unwrap();
@@ -154,6 +173,7 @@ mod tests {
         let targets = BTreeSet::from(["h1:6783".to_owned()]);
         KeptState {
             attachments: vec![attachment],
+            inheritance: Some(hex::encode(&Inheritance::default().encode())),
             targets: Some(SavedTargets {
                 is_new: false,
                 launch: targets.clone(),
@@ -174,6 +194,7 @@ mod tests {
         assert_eq!(targets, kept().targets);
         let peers: Option<SavedPeers> = store.load_json(Kind::Peers).unwrap();
         assert_eq!(peers, Some(kept().peers));
+        assert_eq!(read_inheritance(store.dir()).unwrap(), Some(Inheritance::default()));
         assert!(!store.dir().join(NAME).exists());
     }
 
@@ -187,7 +208,7 @@ mod tests {
         write_old(dir.path());
         envelope::write(dir.path(), Kind::Targets.file_name(), &json(&kept().targets)).unwrap();
         envelope::write(dir.path(), Kind::Peers.file_name(), &json(&kept().peers)).unwrap();
-        let now = store.reset(kept().attachments).unwrap();
+        let now = store.reset(kept().attachments, Some(&Inheritance::default())).unwrap();
         check(&store, former, now);
     }
 
