@@ -1,6 +1,7 @@
 //! Tests of the engine without a network: its outputs and their order.
 
 mod catch_up;
+mod claims;
 mod confirm;
 mod copies;
 mod dialling;

@@ -5,7 +5,6 @@ use serde_json::json;
 use weft_lab::address;
 
 use crate::harness::{Lab, PATIENCE, Promise, eventually};
-use crate::members::Locked;
 use crate::policies::{apply, grows, pod};
 
 /// Returns the manifest of a policy for all Pods, in the tier Admin.

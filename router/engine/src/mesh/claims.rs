@@ -10,7 +10,7 @@ use tracing::info;
 use weft_crypto::PeerName;
 use weft_gossip::Time;
 
-use super::Mesh;
+use super::{Mesh, PeerPaths};
 use crate::{Kind, Output};
 
 /// The file `claims`: whether a member was found in the LAN, by its full name and the address that it announces.
@@ -72,7 +72,15 @@ impl Mesh {
     /// Returns whether a member is in the LAN of an address, if that is known. One that has replied in a LAN keeps its
     /// addresses there as long as it announces them.
     fn judge(&self, peer: PeerName, claim: SocketAddr, now: Time) -> Option<bool> {
-        if self.is_lan_neighbour(peer) {
+        let live = self
+            .paths
+            .get(peer)
+            .and_then(PeerPaths::live_address)
+            .map(|live| live.ip().to_canonical());
+        // Any other address in a LAN may be that of a NAT.
+        let is_announced =
+            self.node.announced_addresses(peer).iter().any(|own| Some(own.ip()) == live);
+        if is_announced && self.is_lan_neighbour(peer) {
             return Some(true);
         }
         self.found_at(peer, claim.ip()).or_else(|| {

@@ -68,6 +68,8 @@ pub use shared_settings::SharedSettings;
 use shut_out::Refusals;
 pub use streams::Listening;
 use streams::Streams;
+#[cfg(test)]
+pub(super) use uplink::Underlay;
 
 /// The state machine of this node's place in the mesh.
 pub struct Mesh {
@@ -112,7 +114,7 @@ impl Mesh {
             peers: Peers::new(settings.name, settings.conn_limit),
             neighbourhood: Neighbourhood::new(settings.conn_limit, seed),
             reachability: Reachability::default(),
-            paths: Paths::new(&settings),
+            paths: Paths::new(&settings, seed),
             absences: Absences::default(),
             pings: Pings::default(),
             rejoin: Rejoin::new(saved),

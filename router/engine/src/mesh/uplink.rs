@@ -18,7 +18,7 @@ const MAX_GUESSED: usize = 2;
 
 /// The host's network, and what follows from it for the addresses of peers.
 #[derive(Debug, Default)]
-pub(super) struct Underlay {
+pub(crate) struct Underlay {
     pub(super) host: HostNetwork,
     /// The first 96 bits of the IPv6 addresses at which a NAT64 offers the IPv4 Internet (RFC 6052), and the peer
     /// that has shown them.
@@ -65,7 +65,7 @@ impl Underlay {
         all
     }
 
-    fn translated(&self, address: SocketAddr) -> SocketAddr {
+    pub(crate) fn translated(&self, address: SocketAddr) -> SocketAddr {
         match (address.ip(), self.nat64) {
             (IpAddr::V4(ip), Some((prefix, _))) if !self.host.has_ipv4() => {
                 (Ipv6Addr::from_bits(prefix | u128::from(ip.to_bits())), address.port()).into()
@@ -76,7 +76,7 @@ impl Underlay {
 
     /// Learns the prefix of a NAT64, if a peer replies at an IPv6 address that ends with one of its IPv4 addresses.
     /// The prefix decides where all peers are dialled, so it takes a right to replace that of another peer.
-    pub(super) fn learn_nat64(&mut self, node: &Node, peer: PeerName, address: SocketAddr) {
+    pub(crate) fn learn_nat64(&mut self, node: &Node, peer: PeerName, address: SocketAddr) {
         let IpAddr::V6(ip) = address.ip() else { return };
         let [.., a, b, c, d] = ip.octets();
         let is_taken = self.nat64.is_some_and(|(_, other)| other != peer);

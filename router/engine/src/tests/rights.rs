@@ -15,7 +15,7 @@ pub(super) fn credentials(node: PeerName) -> Credentials {
     Credentials::check(node, [&authority().certify(node, Rights::ALL)])
 }
 
-fn publish(engine: &mut Engine, statement: &Statement) -> Vec<Output> {
+pub(super) fn publish(engine: &mut Engine, statement: &Statement) -> Vec<Output> {
     let node = &mut engine.mesh.node;
     let signed = LogEntry::sign(&authority(), node.next_statement(), 1, "operator", statement);
     node.publish_statements(&[signed], at(0)).unwrap();

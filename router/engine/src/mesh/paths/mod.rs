@@ -29,6 +29,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use rand_chacha::ChaCha8Rng;
+use rand_core::{Rng, SeedableRng};
 use weft_api::diagnosis::Diagnosis;
 use weft_crypto::PeerName;
 use weft_desired::network::{Egress, HostNetwork};
@@ -166,8 +168,9 @@ pub struct Paths {
     unsettled: BTreeSet<PeerName>,
     /// The nodes without a link that have used relays, and the time until which they keep their route.
     callers: BTreeMap<PeerName, Time>,
-    /// The token of the next probe.
+    /// The token of the next probe. A peer that could guess it could reply for any address that it announces.
     next_token: u32,
+    tokens: ChaCha8Rng,
     budget: Budget,
     pub(super) underlay: Underlay,
     timers: Timers,
@@ -176,7 +179,10 @@ pub struct Paths {
 }
 
 impl Paths {
-    pub(super) fn new(settings: &Settings) -> Self {
+    pub(super) fn new(settings: &Settings, seed: [u8; 32]) -> Self {
+        let mut tokens = ChaCha8Rng::from_seed(seed);
+        // Other parts have the same seed, and peers must not learn their numbers.
+        tokens.set_stream(u64::MAX);
         let routed = settings.ranges.iter().filter(|_| settings.plain_routes);
         let config = PathConfig {
             name: settings.name,
@@ -193,7 +199,8 @@ impl Paths {
             relays: Relays::default(),
             unsettled: BTreeSet::new(),
             callers: BTreeMap::new(),
-            next_token: 0,
+            next_token: tokens.next_u32(),
+            tokens,
             budget: Budget::default(),
             underlay: Underlay::default(),
             timers: Timers::default(),
@@ -254,7 +261,7 @@ impl Paths {
     pub(super) fn probe(&mut self, peer: PeerName) -> Option<(u32, Output)> {
         let path = self.get(peer)?.selected()?.path.clone();
         let token = self.next_token;
-        self.next_token = token.wrapping_add(1);
+        self.next_token = self.tokens.next_u32();
         Some((token, Output::Probe { peer, path, token, kind: ProbeKind::Normal }))
     }
 
@@ -309,7 +316,7 @@ impl Paths {
             while let Some((path, kind)) = paths.poll_probe(self.next_token, now) {
                 let probe = Output::Probe { peer, path, token: self.next_token, kind };
                 self.events.push_back((peer, PathEvent::Output(probe)));
-                self.next_token = self.next_token.wrapping_add(1);
+                self.next_token = self.tokens.next_u32();
             }
             self.timers.update(peer, paths);
         }
