@@ -415,3 +415,29 @@ fn each_pod_change_is_reported_once() {
     assert_eq!(polled(&mut later.nodes[0]), [(0, None)], "all of the range is another's");
     assert!(later.events[0].contains(&Event::PodsChanged));
 }
+
+#[test]
+fn inherited_objects_reach_only_a_new_mesh_with_the_former_secret() {
+    for (former_node, secret, expected) in [(5, 0, Some("kept")), (5, 1, None), (1, 0, None)] {
+        // Node 1 founds the same ring each time.
+        let mut former = start(former_node, Init::Founder, None);
+        let secret = MeshSecret::from_entropy([secret; 32]).into();
+        former.set_trust(Trust::from_secrets(&secret, former.name), Time::START);
+        write(&mut former, "a", Some("kept"), Time::START);
+        drain(&mut former);
+        let inheritance = former.bequeath(crate::Inheritance::default(), Time::START);
+
+        let mut mesh = Mesh::new(2);
+        mesh.nodes[0] = start(1, Init::Founder, None);
+        let alone = Config { targets: 0, ..config(2, Init::Auto) };
+        mesh.nodes[1] = Node::new(alone, identity(2), [2; 32], None, mesh.now).unwrap();
+        mesh.nodes[1].inherit(inheritance, mesh.now);
+        mesh.pass(Duration::from_secs(1));
+        assert_eq!(mesh.bodies("a"), [None, Some("kept".to_owned())]);
+        assert!(!mesh.nodes[1].take_inherited());
+        mesh.connect(0, 1);
+        mesh.pass(Duration::from_secs(10));
+        mesh.everyone("a", expected);
+        assert!(mesh.nodes[1].take_inherited());
+    }
+}

@@ -13,6 +13,7 @@ mod old_pods;
 mod own_routes;
 mod packets;
 mod pods;
+mod procedures;
 mod sites;
 mod traces;
 mod ways;
