@@ -71,7 +71,7 @@ fn listener_is_dialled_although_a_connected_member_announces_its_url() {
 
 #[test]
 fn limited_member_does_not_replace_the_prefix_for_nat64() {
-    let (mut engine, mut underlay) = (locked([2, 3]), crate::mesh::Underlay::default());
+    let (mut engine, mut underlay) = (locked([2, 3]), mesh::Underlay::default());
     let address = |text: &str| text.parse::<SocketAddr>().unwrap();
     for n in [2, 3] {
         let uplink = fuzzing::encode(&(vec![address(&format!("192.0.2.{n}:1"))], false));

@@ -48,7 +48,7 @@ fn any_file_from_the_future_names_its_writer_and_nothing_changes() {
     let dir = temporary.path();
     let mut files = contents(dir);
     files.remove("lock");
-    assert_eq!(files.len(), 14, "{:?}", files.keys());
+    assert_eq!(files.len(), 16, "{:?}", files.keys());
     for (name, bytes) in files {
         let (line, rest) = bytes.split_at(bytes.iter().position(|byte| *byte == b'\n').unwrap());
         let line = str::from_utf8(line)
