@@ -20,8 +20,9 @@ fn locked(members: [u8; 2]) -> Engine {
     for n in members {
         let certificate = authority().certify(name(n), limited());
         deliver(&mut engine, &fuzzing::push_all(&[fuzzing::member(&identity(n), 1, &certificate)]));
-        publish(&mut engine, &Statement::Admit(name(n), Box::new(certificate)));
     }
+    let own = authority().certify(name(1), Rights::ALL);
+    publish(&mut engine, &Statement::Admit(name(1), Box::new(own)));
     engine
 }
 
@@ -47,7 +48,7 @@ fn certified_nickname_does_not_resolve_to_another_member() {
     let wanted = format!("{nickname}.node");
     let has_name = |engine: &Engine| engine.directory().nodes[&name(2)].names.contains(&wanted);
     assert!(has_name(&engine));
-    let certificate = authority().certify(name(3), Rights { nickname, ..limited() });
+    let certificate = authority().certify(name(3), Rights { nickname, ..Rights::default() });
     publish(&mut engine, &Statement::Admit(name(3), Box::new(certificate)));
     assert!(!has_name(&engine));
 }
