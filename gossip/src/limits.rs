@@ -109,8 +109,17 @@ pub(crate) const MAX_SKEW: u64 = 24 * 60 * 60 * 1000;
 /// The difference in milliseconds above which a stamp from the future is reported to operators.
 pub(crate) const MIN_REPORTED_SKEW: u64 = 60 * 1000;
 
-/// The minimum time for which a deletion is kept, in milliseconds: a week. A node that was disconnected for longer may
-/// bring the object back.
+/// The longest time for which missed changes wait for each other. No member can delay a change for longer.
+pub(crate) const MAX_HOLD: Duration = Duration::from_secs(20);
+
+/// The number of milliseconds by which a message may take longer than usual before it counts as late. A false alarm
+/// delays a change by one comparison.
+pub(crate) const MAX_LATENESS: i128 = 250;
+
+/// The number of milliseconds by which each message may raise the usual delay, because clocks drift and paths change.
+pub(crate) const CLOCK_DRIFT: i128 = 10;
+
+/// The time for which a deletion is kept while no member is absent, in milliseconds: a week.
 pub(crate) const MIN_DELETION_AGE: u64 = 7 * 24 * 60 * 60 * 1000;
 
 /// The delay before changes to other nodes' objects are written to disk, so that several are written together.

@@ -29,6 +29,7 @@ mod kind {
     pub(super) const PARENT: u8 = 8;
     pub(super) const OBJECTS: u8 = 9;
     pub(super) const JOINING: u8 = 10;
+    pub(super) const UPTIME: u8 = 11;
 }
 
 /// A message between neighbours.
@@ -54,6 +55,8 @@ pub(crate) enum Message {
     },
     /// Whether the sender is new, and may still lack records of the mesh.
     Joining(bool),
+    /// The time at which the next messages were sent, in milliseconds since the sender's start.
+    Uptime(u64),
     /// A message of an unknown type.
     Unknown(u8),
 }
@@ -133,6 +136,7 @@ impl Message {
             Self::Parent(is_parent) => codec::encode(&(kind::PARENT, is_parent)),
             Self::Objects { hash, answer } => codec::encode(&(kind::OBJECTS, hash, answer)),
             Self::Joining(is_joining) => codec::encode(&(kind::JOINING, is_joining)),
+            Self::Uptime(millis) => codec::encode(&(kind::UPTIME, millis)),
             Self::Unknown(kind) => codec::encode(kind),
         };
         debug_assert!(bytes.len() <= MAX_MESSAGE, "{} bytes", bytes.len());
@@ -162,6 +166,7 @@ impl Message {
                 Self::Objects { hash, answer }
             }
             kind::JOINING => Self::Joining(codec::decode::<(u8, _)>(bytes)?.1),
+            kind::UPTIME => Self::Uptime(codec::decode::<(u8, _)>(bytes)?.1),
             other => Self::Unknown(other),
         })
     }

@@ -1,7 +1,7 @@
 //! Finds out when a node has *caught up* after its start: it has all records that one neighbour had when they connected.
 //!
 //! Records written since then do not count, so a node also catches up in a mesh that never stops changing. A neighbour that is
-//! itself joining does not count either.
+//! itself joining does not count either. The same comparison shows when a link is no longer behind ([`super::missed`]).
 
 use std::collections::BTreeMap;
 
@@ -28,6 +28,8 @@ pub(super) struct CatchUp {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Backlog {
     is_joining: bool,
+    /// The number of replies to summaries up to the first one that cannot have waited out a partition.
+    awaited: u32,
     /// The buckets that have been compared, one bit for each.
     compared: u32,
     /// The neighbour's first entry for each origin whose records may not have arrived. Invariant: at most [`MAX_ORIGINS`].
@@ -52,11 +54,13 @@ impl Node {
 
     /// Returns whether this node has a neighbour with which it can catch up.
     pub fn can_catch_up(&self) -> bool {
-        self.neighbours.values().any(|it| !it.backlog.is_joining)
+        let mut backlogs = self.neighbours.values().map(|neighbour| neighbour.backlog.as_ref());
+        backlogs.any(|backlog| backlog.is_none_or(|backlog| !backlog.is_joining))
     }
 
     /// Marks this node as caught up after a timeout, although records may be missing.
     pub fn skip_catching_up(&mut self, now: Time) {
+        self.neighbours.values_mut().for_each(|neighbour| neighbour.backlog = None);
         self.finish_catching_up();
         self.settle(now);
     }
@@ -83,15 +87,49 @@ impl Node {
     }
 
     fn backlog(&mut self, neighbour: PeerName) -> Option<&mut Backlog> {
-        self.neighbours
-            .get_mut(&neighbour)
-            .filter(|_| !self.catch_up.is_done)
-            .map(|it| &mut it.backlog)
+        self.neighbours.get_mut(&neighbour)?.backlog.as_mut()
+    }
+
+    /// Returns whether a neighbour may have records that this node has missed.
+    pub(super) fn is_behind(&self, peer: PeerName) -> bool {
+        self.neighbours.get(&peer).is_some_and(|neighbour| neighbour.backlog.is_some())
+    }
+
+    /// Distrusts the comparisons that are under way with a neighbour, and waits for a new one.
+    pub(super) fn mark_behind(&mut self, peer: PeerName) {
+        if let Some(neighbour) = self.neighbours.get_mut(&peer).filter(|_| self.catch_up.is_done) {
+            let awaited = neighbour.unanswered.saturating_add(1);
+            neighbour.backlog = Some(Backlog { awaited, ..Backlog::default() });
+        }
+    }
+
+    /// Stops waiting for a neighbour, and for replies that a full queue may have dropped.
+    pub(super) fn mark_current(&mut self, peer: PeerName) {
+        if let Some(neighbour) = self.neighbours.get_mut(&peer) {
+            (neighbour.backlog, neighbour.unanswered) = (None, 0);
+        }
+    }
+
+    /// Sends a summary to a neighbour, unless this node knows which of its records are missing.
+    pub(super) fn compare_unless_done(&mut self, peer: PeerName) {
+        if self.backlog(peer).is_some_and(|backlog| backlog.compared != u32::MAX) {
+            self.send_summary(peer);
+        }
+    }
+
+    /// Counts a neighbour's reply to a summary.
+    pub(super) fn note_reply(&mut self, from: PeerName) {
+        let Some(neighbour) = self.neighbours.get_mut(&from) else { return };
+        neighbour.unanswered = neighbour.unanswered.saturating_sub(1);
+        if let Some(backlog) = &mut neighbour.backlog {
+            backlog.awaited = backlog.awaited.saturating_sub(1);
+        }
     }
 
     /// Notes a comparison with a neighbour. The buckets outside the digest's mask were equal.
     pub(super) fn note_comparison(&mut self, with: PeerName, digest: &Digest) {
-        let Some(backlog) = self.backlog(with).filter(|it| !it.is_joining) else { return };
+        let counts = |backlog: &&mut Backlog| !backlog.is_joining && backlog.awaited == 0;
+        let Some(backlog) = self.backlog(with).filter(counts) else { return };
         let is_in = |mask: u32, origin| mask >> bucket_of(origin) & 1 == 1;
         // The neighbour may have dropped an origin since.
         backlog.entries.retain(|_, DigestEntry { origin, .. }| {
@@ -129,16 +167,23 @@ impl Node {
                 || ours.fingerprint == theirs.fingerprint
                 || ours.watermark >= theirs.watermark && ours.newest >= theirs.newest
         };
-        let is_complete = |(peer, neighbour): (&PeerName, &mut super::Neighbour)| {
-            let Backlog { compared, entries, .. } = &mut neighbour.backlog;
+        let (is_done, mut has_completed) = (self.catch_up.is_done, false);
+        for (peer, neighbour) in &mut self.neighbours {
+            let Some(Backlog { compared, entries, is_joining, .. }) = &mut neighbour.backlog else {
+                continue;
+            };
             while let Some(first) =
                 entries.first_entry().filter(|it| has_arrived(*it.key(), it.get()))
             {
                 first.remove();
             }
-            *compared == u32::MAX && entries.is_empty() && own.is_reconciled(*peer)
-        };
-        if !self.catch_up.is_done && self.neighbours.iter_mut().any(is_complete) {
+            let is_complete = *compared == u32::MAX && entries.is_empty();
+            // A joining neighbour has nothing that this node could have missed.
+            if is_complete && (is_done || own.is_reconciled(*peer)) || is_done && *is_joining {
+                (neighbour.backlog, has_completed) = (None, true);
+            }
+        }
+        if has_completed && !is_done {
             self.features.handle_synced();
             self.finish_catching_up();
         }
@@ -152,7 +197,6 @@ impl Node {
 
     fn finish_catching_up(&mut self) {
         self.catch_up.is_done = true;
-        self.neighbours.values_mut().for_each(|it| it.backlog = Backlog::default());
         self.publish_pods_in_earlier_slots();
     }
 }

@@ -139,6 +139,9 @@ impl Node {
             return;
         }
         self.prune_retained(now);
+        if self.shared.objects.has_retained() {
+            self.protect_deletions();
+        }
         let objects = &self.shared.objects;
         let retained = objects.retained().filter(|write| !except.contains(&write.key));
         let copies: Vec<_> = retained.filter_map(|write| objects.copy_of(write)).collect();

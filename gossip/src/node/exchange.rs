@@ -31,6 +31,7 @@ impl Node {
             Ok(Message::Clock(millis)) => self.handle_clock(from, millis, now),
             Ok(Message::Objects { hash, answer }) => self.handle_objects_hash(from, hash, answer),
             Ok(Message::Joining(is_joining)) => self.handle_joining(from, is_joining),
+            Ok(Message::Uptime(millis)) => self.handle_uptime(from, millis, now),
             Ok(Message::Unknown(_)) => self.stats.messages_unknown += 1,
             Err(error) => {
                 self.stats.messages_refused += 1;
@@ -55,6 +56,9 @@ impl Node {
     }
 
     pub(super) fn send_summary(&mut self, to: PeerName) {
+        if let Some(neighbour) = self.neighbours.get_mut(&to) {
+            neighbour.unanswered = neighbour.unanswered.saturating_add(1);
+        }
         let summary = Summary { buckets: self.store.summary() };
         self.send(to, &Message::Summary(summary));
     }
@@ -132,6 +136,9 @@ impl Node {
     }
 
     fn handle_digest(&mut self, from: PeerName, mut digest: Digest, now: Time) {
+        if digest.answer || digest.mask == 0 {
+            self.note_reply(from);
+        }
         self.note_comparison(from, &digest);
         if digest.mask == 0 {
             self.own.mark_reconciled(from);
@@ -158,11 +165,12 @@ impl Node {
     }
 
     /// Merges records of a neighbour. Returns the valid ones, each with whether it is new. `result` becomes the last error,
-    /// if there is one. `replier` is the neighbour if this node has requested the records.
+    /// if there is one.
     pub(super) fn merge_run(
         &mut self,
         run: Run,
-        replier: Option<PeerName>,
+        sender: PeerName,
+        is_requested: bool,
         now: Time,
         result: &mut Result<(), MessageError>,
     ) -> Vec<(Arc<Record>, bool)> {
@@ -171,7 +179,7 @@ impl Node {
         let mut previous = Some(run.from);
         self.ipam.begin_batch();
         for signed in run.records {
-            match self.merge_record(signed, now) {
+            match self.merge_record(signed, Some(sender), now) {
                 Ok((record, is_new)) => {
                     if let Some(from) = &mut previous {
                         self.store.close_gap(record.origin(), *from, record.version());
@@ -181,12 +189,10 @@ impl Node {
                 }
                 Err(error) => {
                     previous = None;
-                    if let (
-                        MessageError::NotMember(origin, _) | MessageError::Newer(origin),
-                        Some(from),
-                    ) = (&error, replier)
+                    if let MessageError::NotMember(origin, _) | MessageError::Newer(origin) = &error
+                        && is_requested
                     {
-                        self.note_refusal(from, *origin);
+                        self.note_refusal(sender, *origin);
                     }
                     if let MessageError::NotMember(origin, _) = error {
                         // Either the sender does not know yet that the origin is no longer a member, or the certificate
@@ -208,6 +214,7 @@ impl Node {
     pub(super) fn merge_record(
         &mut self,
         signed: SignedRecord,
+        sender: Option<PeerName>,
         now: Time,
     ) -> Result<(Arc<Record>, bool), MessageError> {
         let record = self.check(signed)?;
@@ -250,11 +257,7 @@ impl Node {
         if record.key().kind.is_permanent() {
             self.own.add_permanent(Arc::clone(&record));
         }
-        if record.key().kind == Kind::STATEMENT {
-            self.apply_statement(&record, now);
-        } else {
-            self.apply(&record, now);
-        }
+        self.apply_or_hold(&record, sender, now);
         Ok((record, true))
     }
 
@@ -299,6 +302,9 @@ impl Node {
     }
 
     pub(super) fn send(&mut self, to: PeerName, message: &Message) {
+        if matches!(message, Message::Push(_) | Message::Delta(_) | Message::Announcement(_)) {
+            self.send_uptime(to);
+        }
         self.transmits.push_back(Transmit { to, bytes: message.encode() });
     }
 

@@ -320,7 +320,7 @@ impl Node {
         let mut result = Ok(());
         for run in delta.runs {
             let is_whole = run.from == 0;
-            for (record, is_new) in self.merge_run(run, Some(from), now, &mut result) {
+            for (record, is_new) in self.merge_run(run, from, true, now, &mut result) {
                 let origin = record.origin();
                 if is_whole && origin == self.name && self.own.mark_reconciled(from) {
                     self.offer_own_records(from);

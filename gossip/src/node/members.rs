@@ -111,7 +111,7 @@ impl Node {
     ) -> Result<(), MessageError> {
         self.ipam.begin_batch();
         let result = statements.iter().try_for_each(|bytes| {
-            let (record, is_new) = self.merge_record(statement::decode(bytes)?, now)?;
+            let (record, is_new) = self.merge_record(statement::decode(bytes)?, None, now)?;
             if is_new {
                 self.spread.add(record, None);
             }

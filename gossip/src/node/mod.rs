@@ -10,6 +10,7 @@ pub(crate) mod condition;
 mod copies;
 mod custody;
 mod decoded;
+mod deletions;
 mod disputes;
 pub(crate) mod ephemeral;
 mod exchange;
@@ -22,6 +23,7 @@ mod levels;
 mod links;
 mod listeners;
 mod members;
+mod missed;
 pub(crate) mod networks;
 mod objects;
 mod orders;
@@ -70,6 +72,7 @@ use self::{
     forgotten::Forgotten,
     levels::Features,
     links::PublishedLinks,
+    missed::{Missed, Timing},
     objects::SharedState,
     own_records::OwnRecords,
     rights::MemberRights,
@@ -122,6 +125,9 @@ pub struct Node {
     shared: SharedState,
     cache: PeerCache,
     catch_up: CatchUp,
+    missed: Missed,
+    /// The time of the last input, which is also that of the messages that it causes.
+    last_input: Time,
     neighbours: BTreeMap<PeerName, Neighbour>,
     topology: Topology,
     /// The generation of `topology` at the last [`Event::LinksChanged`].
@@ -155,7 +161,11 @@ struct Neighbour {
     /// The number of milliseconds by which its clock is ahead of this node's, if it has told its time.
     clock: Option<i128>,
     agreement: Agreement,
-    backlog: Backlog,
+    /// The records that may be missing; `None` unless the link is behind.
+    backlog: Option<Backlog>,
+    /// The number of summaries to which it has not replied.
+    unanswered: u32,
+    timing: Timing,
 }
 
 impl Node {
@@ -207,6 +217,8 @@ impl Node {
             shared: SharedState::new(ceiling),
             cache: PeerCache::default(),
             catch_up: CatchUp::default(),
+            missed: Missed::default(),
+            last_input: now,
             neighbours: BTreeMap::new(),
             topology: Topology::new(name),
             links_generation: 0,
@@ -268,8 +280,11 @@ impl Node {
             replies,
             clock: None,
             agreement,
-            backlog: Backlog::default(),
+            backlog: Some(Backlog::default()),
+            unanswered: 0,
+            timing: Timing::default(),
         };
+        self.last_input = now;
         self.neighbours.insert(peer, neighbour);
         self.store.accept(peer);
         self.rights.add_neighbour(peer);
@@ -277,6 +292,7 @@ impl Node {
         self.announce_joining(peer);
         self.send_urgent_statements(peer);
         self.send_clock(peer, now);
+        self.send_uptime(peer);
         // A comparison may not mention this node for a long time if the neighbour knows thousands of others.
         self.offer_own_records(peer);
         // Only one side starts, because one comparison is enough.
@@ -300,6 +316,9 @@ impl Node {
                 self.publish_links_after(LOST_LINK_DELAY, now);
             }
             _ => self.link_added(state, now),
+        }
+        if state == LinkState::Dead {
+            self.mark_behind(peer);
         }
         self.settle(now);
     }
@@ -349,6 +368,7 @@ impl Node {
         bytes: &[u8],
         now: Time,
     ) -> Result<(), MessageError> {
+        self.last_input = now;
         self.stats.messages_received += 1;
         let result = self.dispatch(from, bytes, now);
         self.drop_forgotten(now);
@@ -358,6 +378,7 @@ impl Node {
 
     /// Handles everything that is due at `now`. Calling it early is harmless.
     pub fn handle_timeout(&mut self, now: Time) {
+        self.last_input = now;
         if self.rounds.is_due(now) {
             self.rounds.schedule(&mut self.rng, now);
             self.store.forget_refusals(now);
@@ -372,6 +393,7 @@ impl Node {
                 self.announce_joining(peer);
                 self.send_summary(peer);
             }
+            self.remind_senders();
             self.compare_objects(now);
         }
         if self.links.poll_timeout().is_some_and(|at| at <= now) {
@@ -397,6 +419,7 @@ impl Node {
             self.links.poll_timeout(),
             self.ipam.poll_timeout(),
             self.shared.accept_at,
+            self.missed.until,
             self.cache.poll_timeout(),
             self.spread.poll_timeout(),
             self.fetches.poll_timeout(),

@@ -32,6 +32,8 @@ pub(super) struct SharedState {
     pub(super) earlier_pods: Option<BTreeMap<Slot, EarlierPod>>,
     /// The time of day at [`Time::START`], in milliseconds since the Unix epoch. It may be far off.
     epoch: u64,
+    /// The time of day at which each absent node became unreachable, if this run has seen that.
+    pub(super) absent_since: BTreeMap<PeerName, u64>,
     next_write: u64,
     /// Writes that are not durable yet, each with the token of its write to disk.
     written: VecDeque<(u64, WriteId)>,
@@ -128,6 +130,7 @@ impl Node {
             return Err(ObjectError::NoRight);
         }
         let wall = self.shared.wall(now);
+        self.protect_deletions();
         let planned = self.shared.objects.plan(self.name, changes, wall)?;
         for (slot, value) in planned {
             self.stage_object(slot, Some(value));

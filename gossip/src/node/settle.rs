@@ -9,6 +9,7 @@ use crate::{
 impl Node {
     /// Updates all dependent state. Every public input method ends with this call.
     pub(super) fn settle(&mut self, now: Time) {
+        self.last_input = now;
         self.commit_own(now);
         if self.forgotten.update(&self.ipam, self.name) {
             self.drop_forgotten(now);
@@ -19,6 +20,7 @@ impl Node {
         self.drain_ipam();
         self.raise_level();
         self.settle_catch_up();
+        self.settle_missed(now);
         self.settle_inheritance(now);
         self.commit_own(now);
         self.settle_retained(now);
@@ -42,6 +44,7 @@ impl Node {
         self.spread.handle_links_changed(now);
         let changed = self.topology.take_changed();
         if !changed.is_empty() {
+            changed.iter().for_each(|node| self.note_presence(*node, now));
             self.events.extend(changed.iter().copied().map(Event::MemberChanged));
             let changes = changed.into_iter().map(|node| (node, self.topology.is_reachable(node)));
             self.ipam.change_reachable(changes, now);

@@ -88,6 +88,12 @@ impl Node {
         }
         let mut batches: BTreeMap<PeerName, Vec<Arc<Record>>> = BTreeMap::new();
         for (record, source) in std::mem::take(&mut self.spread.unsent) {
+            if self.missed.postpone_push(&record, source) {
+                continue;
+            }
+            if source.is_none() {
+                self.missed.note_change(&record);
+            }
             let origin = record.origin();
             let held = self.store.get(origin, record.key());
             let is_outdated = held.is_some_and(|held| held.rank() > record.rank());
@@ -152,7 +158,7 @@ impl Node {
     ) -> Result<(), MessageError> {
         let mut result = Ok(());
         for run in runs {
-            let merged = self.merge_run(run, None, now, &mut result);
+            let merged = self.merge_run(run, from, false, now, &mut result);
             for (record, _) in merged.into_iter().filter(|(_, is_new)| *is_new) {
                 self.spread.add(record, Some(from));
             }

@@ -10,6 +10,7 @@ mod groups;
 mod history;
 mod inventions;
 mod levels;
+mod missed;
 mod objects;
 mod removal;
 mod rings;

@@ -87,6 +87,8 @@ pub(crate) struct Objects {
     own: BTreeMap<Slot, OwnObject>,
     own_slots: BTreeMap<ObjectKey, Slot>,
     own_bytes: usize,
+    /// The time of day since which a member is absent, if any is. Deletions do not age after it.
+    pub(crate) first_absence: Option<u64>,
 }
 
 /// The versions of one object.
@@ -284,9 +286,10 @@ impl Objects {
         let unused = (0..MAX_OBJECTS).filter(|slot| !self.own.contains_key(slot));
         let unused: Vec<Slot> = unused.collect();
         // Deletions that are old enough for all nodes to know them, and that no other version needs.
+        let all_present = self.first_absence.map_or(wall, |since| since.min(wall));
         let mut settled: Vec<(Stamp, Slot)> = kept
             .into_iter()
-            .filter(|(_, own)| own.deleted && is_older(own.stamp, wall))
+            .filter(|(_, own)| own.deleted && is_older(own.stamp, all_present))
             .filter(|(slot, own)| {
                 let alone = |places: &Versions| {
                     places.keys().all(|place| *place == Place::Record((me, **slot)))

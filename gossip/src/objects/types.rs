@@ -151,8 +151,8 @@ pub enum ObjectError {
     },
     /// This node's versions of [`MAX_OBJECTS`] objects still count.
     #[error(
-        "this node wrote {MAX_OBJECTS} objects, including deletions of the last days, which is the limit: \
-         write further ones on another node"
+        "this node wrote {MAX_OBJECTS} objects, including deletions that other nodes may still need, which is the \
+         limit: write further ones on another node, or remove the nodes that are gone for good"
     )]
     TooMany,
     /// This node's objects would be longer than [`MAX_OBJECT_BYTES`] in total.

@@ -83,6 +83,9 @@ impl Engine {
         if !node.knows_ring() || node.own_removal().is_some() {
             return Some(format!("it is not part of a mesh (ipam: {})", node.ipam_state()));
         }
+        if node.holds_changes() {
+            return Some("it is receiving changes that it has missed".to_owned());
+        }
         let connecting =
             self.mesh.first_contact(now).map(|peer| format!("it is connecting to {peer}"));
         self.catch_up.why_waiting().map(str::to_owned).or(connecting)

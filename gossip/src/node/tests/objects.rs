@@ -7,24 +7,24 @@ use crate::{
 };
 
 /// The time of day at [`Time::START`] in these tests.
-const WALL: u64 = 1_800_000_000_000;
+pub(super) const WALL: u64 = 1_800_000_000_000;
 
-fn key(name: &str) -> ObjectKey {
+pub(super) fn key(name: &str) -> ObjectKey {
     ObjectKey { kind: "NetworkPolicy".into(), namespace: "default".into(), name: name.into() }
 }
 
-fn write(node: &mut Node, name: &str, body: Option<&str>, now: Time) -> WriteId {
+pub(super) fn write(node: &mut Node, name: &str, body: Option<&str>, now: Time) -> WriteId {
     let body = body.map(|body| body.as_bytes().to_vec());
     node.write_objects(vec![(key(name), body)], now).unwrap()
 }
 
-fn body(node: &Node, name: &str, now: Time) -> Option<String> {
+pub(super) fn body(node: &Node, name: &str, now: Time) -> Option<String> {
     let view = node.object(&key(name), now)?;
     Some(String::from_utf8(view.body.to_vec()).unwrap())
 }
 
 /// Returns nodes in a row that know the time of day.
-fn row(count: u8) -> Mesh {
+pub(super) fn row(count: u8) -> Mesh {
     let mut mesh = Mesh::new(count);
     for node in &mut mesh.nodes {
         node.set_clock(WALL, mesh.now);
@@ -42,7 +42,7 @@ impl Mesh {
     }
 
     /// Checks that every node has the same version.
-    fn everyone(&self, name: &str, expected: Option<&str>) {
+    pub(super) fn everyone(&self, name: &str, expected: Option<&str>) {
         let expected = vec![expected.map(str::to_owned); self.nodes.len()];
         assert_eq!(self.bodies(name), expected);
     }

@@ -43,7 +43,7 @@ impl Mesh {
     /// Offers the first node the record of a node with this certificate. Returns whether that is a member afterwards.
     fn offer(&mut self, n: u8, certificate: &Certificate) -> bool {
         let record = fuzzing::member(&identity(n), 1, certificate);
-        let _ = self.nodes[0].merge_record(record.signed().clone(), self.now);
+        let _ = self.nodes[0].merge_record(record.signed().clone(), None, self.now);
         self.nodes[0].is_member(identity(n).name())
     }
 

@@ -78,7 +78,7 @@ fn stopped_exit_node_does_not_notice_that_its_uplink_is_back() {
 }
 
 #[test]
-fn returning_host_may_learn_of_a_removal_that_is_already_undone() {
+fn returning_host_ignores_a_removal_that_is_already_undone() {
     let mesh = Mesh {
         dual_stack: true,
         ephemeral: true,
@@ -105,7 +105,8 @@ fn returning_host_may_learn_of_a_removal_that_is_already_undone() {
         .map(|it| it.kernel.routes.routes.contains_key(&lan))
         .collect();
     has_route.dedup();
-    assert!(has_route.ends_with(&[false, true]), "{has_route:?}");
+    assert!(!has_route.contains(&false), "{has_route:?}");
+    assert!(simulation.shell(2).published.kernel.routes.routes.contains_key(&lan));
 }
 
 /// The edge has waited longer and longer for the first listener, which returns just before the second one is lost.
