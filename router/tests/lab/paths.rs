@@ -1,5 +1,7 @@
 //! Paths that fail silently, because the network drops all packets. Traffic then takes another path.
 
+use std::time::UNIX_EPOCH;
+
 use serde_json::Value;
 
 use crate::harness::{Background, Lab, PATIENCE, Promise, eventually};
@@ -36,15 +38,30 @@ pub(crate) fn name(lab: &Lab, host: usize) -> String {
 
 /// Starts a ping that sends ten packets a second until it is stopped.
 pub(crate) fn pings(lab: &Lab, host: usize, pod: &str, address: &str) -> Background {
-    lab.podspawn(host, pod, &["ping", "-n", "-D", "-i", "0.1", "-W", "1", "-w", "600", address])
+    lab.podspawn(host, pod, &["ping", "-n", "-DO", "-i", "0.1", "-W", "1", "-w", "600", address])
 }
 
-/// Stops [`pings`], and checks that more than ten were answered.
+/// Checks that [`pings`] get more than ten replies from now on, and stops them.
 #[track_caller]
 pub(crate) fn assert_answered(mut pings: Background) {
-    // Without replies, ping prints nothing, and ends at its deadline.
-    let replies = (pings.read_lines(20) + &pings.stop()).matches("bytes from").count();
-    assert!(replies > 10, "{replies} pings were answered");
+    let start = UNIX_EPOCH.elapsed().expect("the clock is set").as_secs_f64();
+    let time_of = |line: &str| line.strip_prefix('[')?.split_once(']')?.0.parse::<f64>().ok();
+    let lines = std::iter::repeat_with(|| pings.read_lines(1)).take_while(|line| !line.is_empty());
+    // An unanswered ping prints a line too.
+    let new = lines.filter(|line| time_of(line) > Some(start)).take(100);
+    let replies = new.filter(|line| line.contains("bytes from")).take(11).count();
+    assert!(replies > 10, "{replies} further pings were answered");
+}
+
+#[test]
+#[should_panic(expected = "further pings were answered")]
+fn replies_from_before_an_outage_do_not_count() {
+    let lab = Lab::up("earlier", 1);
+    let target = weft_lab::address(1);
+    let line = ["-n", "-DO", "-i", "0.01", "-w", "60", &target];
+    let pings = Background::start(weft_lab::namespace::inside(&lab.switch(), "ping").args(line));
+    lab.shell(1, "ping -n -c 40 -i 0.01 10.99.0.254; sysctl -w net.ipv4.icmp_echo_ignore_all=1");
+    assert_answered(pings);
 }
 
 #[test]
