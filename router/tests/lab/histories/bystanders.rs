@@ -5,11 +5,12 @@ use std::cell::RefCell;
 use nix::sys::signal::Signal;
 use serde_json::json;
 use weft_histories::world::{Host, lan_of};
-use weft_histories::{Change, Fault, Model, Software, Step};
+use weft_histories::{Change, Exemption, Fault, Model, Software, Step};
 use weft_lab::namespace::{ip, run};
 
 use super::Outcome;
 use super::hosts::Hosts;
+use super::services::NO_SERVICES;
 use super::site::{Arrivals, Site};
 
 /// The host with bystanders, and its twin.
@@ -78,27 +79,26 @@ impl Hosts {
         let (Some(number), Some(twins)) = (self.mesh.bystanders, &*self.twins.borrow()) else {
             return Ok(());
         };
-        // This is the gap that docs/howto/reload-a-firewall.md states for a reload of the firewall.
-        if change.after.lacks_rules(number) {
-            return Ok(());
-        }
         let before = twins.expected.take();
-        self.await_twins(twins)?;
-        let is_by_others = matches!(change.step, Step::Software(..) | Step::Damage(..));
+        let is_router = Exemption::RouterWithoutRules.skips_if(change.lifts_rules(number));
+        self.await_twins(twins, change.after.lacks_rules(number))?;
+        let is_docker = Exemption::DockerStarts
+            .skips_if(matches!(change.step, Step::Software(_, Software::Docker)));
         let mut crossed = twins.host.take_crossings();
         crossed.retain(|it| !before.contains(it) && !twins.expected.borrow().contains(it));
-        if !crossed.is_empty() && !is_by_others && !change.lifts_rules(number) {
+        if !crossed.is_empty() && !is_docker && !is_router {
             let detail = format!("during the step, only with Weft: {crossed:?}");
             self.traffic().faults.push((Fault::Disturbed, detail));
         }
         self.await_that(|| Ok(()))
     }
 
-    fn await_twins(&self, Twins { host, twin, expected }: &Twins) -> Outcome {
+    fn await_twins(&self, Twins { host, twin, expected }: &Twins, may_pass_more: bool) -> Outcome {
         self.await_else(Fault::Disturbed, || {
             let [with, without] = [host, twin].map(Site::probe);
             let differences = [&with - &without, &without - &with];
-            let is_equal = with == without && Site::is_wired(&without);
+            let is_equal = (with == without || may_pass_more && with.is_superset(&without))
+                && Site::is_wired(&without);
             expected.replace(without);
             let [gained, lost] = differences;
             is_equal
@@ -121,7 +121,8 @@ impl Hosts {
         self.weft(host, &line, "")?;
         let twins = self.twins.borrow();
         let twins = twins.as_ref().expect("the host has bystanders");
-        self.await_twins(twins)?;
+        self.await_twins(twins, false)?;
+        twins.host.shell(&format!("nft '{NO_SERVICES}'"));
         let [with, without] = [&twins.host, &twins.twin].map(Site::settings);
         if with != without {
             let detail =

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde_json::Value;
 use weft_histories::world::HOSTS;
-use weft_histories::{Fate, Fault, Flow, Model, Target};
+use weft_histories::{Exemption, Fate, Fault, Flow, Model, Target};
 
 use super::Outcome;
 use super::hosts::Hosts;
@@ -18,18 +18,19 @@ impl Hosts {
         // Weft does not know whether a program listens on a port of the host.
         let is_unpublished =
             |flow: Flow| matches!(flow.to, Target::Port(_)) && model.receiver(flow).is_none();
-        flows.retain(|it| {
-            model.is_running(model.entry(*it))
-                && model.fate(*it) != Fate::Unspecified
-                && !is_unpublished(*it)
-                && !model.is_lost_unseen(*it)
-                && !matches!(it.to, Target::Group(_))
+        flows.retain(|flow| {
+            model.is_running(model.entry(*flow)) && model.fate(*flow).exemption().is_none()
+        });
+        flows.retain(|&flow| {
+            let is_unknown = is_unpublished(flow)
+                || model.is_lost_unseen(flow)
+                || flow.to.is_service()
+                || matches!(flow.to, Target::Group(_) | Target::ClosedGateway(_));
+            !Exemption::Undiagnosed.skips_if(is_unknown)
         });
         let stride = flows.len().div_ceil(SAMPLE).max(1);
-        // The questions would open sessions, which evict others at a low limit.
-        for flow in
-            flows.into_iter().skip(step % stride).step_by(stride).filter(|_| !self.mesh.low_limit)
-        {
+        let sample = flows.into_iter().skip(step % stride).step_by(stride);
+        for flow in sample.filter(|_| !Exemption::ConnectionLimit.skips_if(self.mesh.low_limit)) {
             let ends = self.traffic().ends_in_mesh(flow, model);
             self.await_else(Fault::Diagnosis, || self.compare_diagnosis(flow, ends, model))?;
         }
@@ -73,7 +74,7 @@ impl Hosts {
         let is_whole = HOSTS.into_iter().all(|host| model.is_present(host));
         let is_right = match model.fate(flow) {
             Fate::Arrives(_) => trace["passes"] == true || !is_stopped && !is_whole,
-            Fate::Lost | Fate::Unspecified => trace["passes"] == false,
+            Fate::Lost | Fate::Unspecified(_) => trace["passes"] == false,
         };
         if !is_right {
             return Err(format!("{flow:?} is {:?}, but h{host} traces {trace}", model.fate(flow)));

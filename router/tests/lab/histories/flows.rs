@@ -1,5 +1,6 @@
 //! The sockets of the clients and servers. None of them blocks.
 
+use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::AsRawFd;
@@ -14,6 +15,12 @@ pub(super) const PUBLISHED: u16 = 8000;
 
 /// The port of multicast groups.
 pub(super) const GROUP_PORT: u16 = 7001;
+
+/// The port at which a server keeps sending to its clients, as a partner in SIP or WireGuard does.
+pub(super) const PARTNER_PORT: u16 = 7002;
+
+/// The number of rounds for which a partner sends to a silent client.
+const PERSISTENCE: u32 = 100;
 
 const MARK: &[u8; 8] = b"READABLE";
 
@@ -38,7 +45,7 @@ impl Message {
         Self { flow, sent, seen: Ipv6Addr::UNSPECIFIED.into() }
     }
 
-    fn encode(self) -> Vec<u8> {
+    pub(super) fn encode(self) -> Vec<u8> {
         let seen = match self.seen {
             IpAddr::V4(four) => four.to_ipv6_mapped(),
             IpAddr::V6(six) => six,
@@ -84,6 +91,9 @@ pub(super) struct Server {
     /// A member of a group has none, and answers nothing.
     listener: Option<TcpListener>,
     connections: Vec<(TcpStream, SocketAddr)>,
+    partner: Option<UdpSocket>,
+    /// The last address of each flow to the partner, and the rounds for which that still sends there.
+    callers: BTreeMap<u32, (SocketAddr, u32)>,
 }
 
 impl Server {
@@ -92,7 +102,11 @@ impl Server {
             return Self::join(address);
         }
         let address = SocketAddr::new(address, PORT);
-        let [datagrams, listener] = [Type::DGRAM, Type::STREAM].map(|kind| socket(address, kind));
+        let [datagrams, partner, listener] =
+            [Type::DGRAM, Type::DGRAM, Type::STREAM].map(|kind| socket(address, kind));
+        partner
+            .bind(&SocketAddr::new(address.ip(), PARTNER_PORT).into())
+            .expect("the port is free");
         datagrams.bind(&address.into()).expect("the port is free");
         listener
             .bind(&address.into())
@@ -102,6 +116,8 @@ impl Server {
             datagrams: datagrams.into(),
             listener: Some(listener.into()),
             connections: Vec::new(),
+            partner: Some(partner.into()),
+            callers: BTreeMap::new(),
         }
     }
 
@@ -119,11 +135,27 @@ impl Server {
                 .and_then(|()| member.join_multicast_v6(&group, interface)),
         };
         joined.expect("the group can be joined");
-        Self { datagrams: member.into(), listener: None, connections: Vec::new() }
+        Self {
+            datagrams: member.into(),
+            listener: None,
+            connections: Vec::new(),
+            partner: None,
+            callers: BTreeMap::new(),
+        }
+    }
+
+    /// Lets the partner send to its clients unasked. Call this once in each round.
+    pub(super) fn speak(&mut self) {
+        let Some(partner) = &self.partner else { return };
+        self.callers.retain(|_, (client, rounds)| {
+            let _ = partner.send_to(&[0; Message::LEN], *client);
+            *rounds -= 1;
+            *rounds > 0
+        });
     }
 
     /// Answers the waiting requests, and adds them to `arrived`.
-    pub(super) fn serve(&mut self, arrived: &mut Vec<Message>, is_muted: impl Fn(u32) -> bool) {
+    pub(super) fn serve(&mut self, arrived: &mut Vec<Message>) {
         let mut buffer = [0; COPIES * Message::LEN];
         let mut echo = |request: &[u8], client: SocketAddr| {
             let message = Message::decode(request).map(|it| Message { seen: client.ip(), ..it });
@@ -132,11 +164,18 @@ impl Server {
         };
         while let Ok((len, client)) = self.datagrams.recv_from(&mut buffer) {
             let echo = echo(&buffer[..len], client);
-            if self.listener.is_some()
-                && Message::decode(&echo).is_some_and(|it| !is_muted(it.flow))
-            {
+            if self.listener.is_some() {
                 let _ = self.datagrams.send_to(&echo, client);
             }
+        }
+        while let Some(partner) = &self.partner
+            && let Ok((len, client)) = partner.recv_from(&mut buffer)
+        {
+            let _ = partner.send_to(&echo(&buffer[..len], client), client);
+            self.callers.extend(
+                Message::decode(&buffer[..len])
+                    .map(|request| (request.flow, (client, PERSISTENCE))),
+            );
         }
         while let Some(Ok((stream, client))) = self.listener.as_ref().map(TcpListener::accept) {
             stream.set_nonblocking(true).expect("a socket option");
@@ -160,16 +199,20 @@ pub(super) struct Client {
     pub(super) is_large: bool,
     /// The last echo.
     pub(super) echo: Option<Message>,
+    /// The most ticks between the requests of two successive echoes. Only losses raise it, and no delay does.
+    pub(super) longest_gap: u32,
     /// The error that has ended a connection.
     pub(super) error: Option<ErrorKind>,
 }
 
 impl Client {
     /// Opens a client in the namespace of this thread.
-    pub(super) fn open(kind: Type, from: Option<IpAddr>, to: SocketAddr) -> Self {
+    pub(super) fn open(kind: Type, from: Option<SocketAddr>, to: SocketAddr) -> Self {
         let socket = socket(to, kind);
         if let Some(from) = from {
-            socket.bind(&SocketAddr::new(from, 0).into()).expect("a free port");
+            // A child process may still hold the last socket with a fixed port.
+            socket.set_reuse_address(from.port() != 0).expect("a socket option");
+            socket.bind(&from.into()).expect("a free port");
         }
         if kind == Type::STREAM {
             // The first read or write has the result.
@@ -181,6 +224,7 @@ impl Client {
             awaited: 0,
             is_large: kind == Type::STREAM,
             echo: None,
+            longest_gap: 0,
             error: None,
         }
     }
@@ -202,7 +246,10 @@ impl Client {
                 Ok(0) => self.error = Some(ErrorKind::UnexpectedEof),
                 Ok(len) => {
                     self.awaited = self.awaited.saturating_sub(len);
-                    self.echo = Message::decode(&buffer[..len]).filter(|_| self.awaited == 0);
+                    let Some(echo) = Message::decode(&buffer[..len]) else { continue };
+                    let gap = self.echo.map_or(0, |last| echo.sent.saturating_sub(last.sent));
+                    self.longest_gap = self.longest_gap.max(gap);
+                    self.echo = (self.awaited == 0).then_some(echo);
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
                 Err(error) => self.error = Some(error.kind()),

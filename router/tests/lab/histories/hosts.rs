@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use weft_histories::world::{EDGE, HOSTS, HUBS, Host, LOW_LIMIT, MACHINE, Network, RANGES, lan_of};
-use weft_histories::{Fault, Mesh, Model};
+use weft_histories::{Exemption, Fault, Mesh, Model};
 use weft_lab::Nat;
 use weft_lab::namespace::{inside, ip, nft, run};
 
@@ -250,8 +250,9 @@ impl Hosts {
 
     /// Waits until all changes are in force on all nodes that are present.
     pub(super) fn await_quiet(&self, model: &Model) -> Outcome {
-        // `weft wait` would wait for dials over UDP, or evict sessions with its own.
-        if self.mesh.tcp_only || self.mesh.low_limit {
+        if Exemption::WaitWithoutUdp.skips_if(self.mesh.tcp_only)
+            || Exemption::ConnectionLimit.skips_if(self.mesh.low_limit)
+        {
             return self.await_that(|| self.compare_progress(model));
         }
         let hub =
@@ -288,7 +289,13 @@ impl Hosts {
         let ips: Vec<ipnet::IpNet> =
             serde_json::from_value(rows[0]["ips"].clone()).expect("addresses");
         let addresses = ips.iter().map(ipnet::IpNet::addr).collect();
-        self.traffic().add_machine(Machine::Host(host), &self.lab.namespace(host), addresses, &[]);
+        let in_lan = [false, true].map(|is_ipv6| Network::Lan(0).address(host, is_ipv6));
+        self.traffic().add_machine(
+            Machine::Host(host),
+            &self.lab.namespace(host),
+            addresses,
+            &in_lan,
+        );
         Ok(())
     }
 

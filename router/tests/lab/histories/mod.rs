@@ -1,28 +1,30 @@
 //! Random histories on real hosts, judged by the model of `weft-histories`.
 //!
 //! [`hosts`] builds the world, [`steps`] and [`damage`] act in it, and [`traffic`] keeps [`flows`] and [`queries`] going all the time.
+//! [`verdicts`] compares them with the model, [`uplinks`] looks for clear text, and [`services`] stands in for kube-proxy.
 //! [`diagnosis`] asks Weft about some of the flows, and [`filter`] about packets that other software drops.
 //! [`bystanders`] compares the [`site`] of one host with a twin without Weft.
 
 mod bystanders;
 mod damage;
 mod diagnosis;
+mod examples;
 mod filter;
 mod flows;
 mod hosts;
 mod queries;
+mod services;
 mod site;
 mod steps;
 mod traffic;
+mod uplinks;
+mod verdicts;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use weft_histories::world::{EDGE, HOSTS, Host};
-use weft_histories::{
-    Change, Exit, FIXED_SEEDS, FIXED_STEPS, Failure, Fault, History, Mesh, Mode, Namespace, Pod,
-    Search, Step,
-};
+use weft_histories::world::{HOSTS, Host};
+use weft_histories::{Change, FIXED_SEEDS, FIXED_STEPS, Failure, Fault, History, Model, Search};
 
 use crate::harness::{PATIENCE, Promise};
 use hosts::Hosts;
@@ -65,6 +67,7 @@ fn play(history: &History) -> Result<(), Failure> {
 impl Hosts {
     /// Takes a step, and waits until flows and names agree with the model.
     fn pass(&self, change: &Change) -> Outcome {
+        change.count_exemptions();
         self.traffic().begin(change);
         self.take_step(change)?;
         self.traffic().open_flows(change);
@@ -72,21 +75,36 @@ impl Hosts {
         for host in HOSTS.into_iter().filter(|host| change.after.has_address(*host)) {
             self.watch_host(host)?;
         }
+        self.update_services(&change.after);
         self.traffic().open_flows(change);
         self.traffic().expect(change);
-        match self.await_that(|| self.traffic().compare(&change.after)) {
-            Err((Fault::Unsettled, _)) if self.is_at_limit() => {
-                self.traffic().faults.retain(|(fault, _)| *fault != Fault::Unsettled);
-                Ok(())
-            }
-            outcome => outcome,
+        self.await_else(Fault::Blind, || self.check_sniffer())?;
+        self.await_agreement(&change.after)?;
+        let full = self.hosts_at_limit();
+        self.traffic().check_pauses(&change.after, &full);
+        if self.traffic().renew_untracked(change) {
+            self.await_agreement(&change.after)?;
         }
+        self.await_that(|| Ok(()))
     }
 
-    /// Returns whether a host reports that the mesh's low limit leaves it too few connections. The model cannot foresee that.
-    fn is_at_limit(&self) -> bool {
-        let mut all = HOSTS.into_iter().filter_map(|host| self.lab.status(host).ok());
-        self.mesh.low_limit && all.any(|it| it["problems"].to_string().contains("connection-limit"))
+    fn await_agreement(&self, model: &Model) -> Outcome {
+        let outcome = self.await_that(|| self.traffic().compare(model, &[]));
+        if matches!(outcome, Err((Fault::Unsettled, _))) && self.mesh.low_limit {
+            let (full, mut traffic) = (self.hosts_at_limit(), self.traffic());
+            traffic.faults.retain(|(fault, _)| *fault != Fault::Unsettled);
+            return traffic.compare(model, &full).map_err(|why| (Fault::Unsettled, why));
+        }
+        outcome
+    }
+
+    /// Returns the hosts which report that the mesh's low limit leaves them too few connections.
+    fn hosts_at_limit(&self) -> Vec<Host> {
+        let warns = |host| {
+            let status = self.lab.status(host);
+            status.is_ok_and(|status| status["problems"].to_string().contains("connection-limit"))
+        };
+        HOSTS.into_iter().filter(|host| self.mesh.low_limit && warns(*host)).collect()
     }
 
     /// Waits for a condition, unless a promise is broken first.
@@ -116,68 +134,12 @@ impl Hosts {
 
 fn search(search: Search) {
     let faults: Vec<_> = search.run(play).into_iter().map(|failure| failure.fault).collect();
-    Promise::Isolation.check(|| assert!(!faults.contains(&Fault::Admitted)));
-    Promise::Encryption.check(|| assert!(!faults.contains(&Fault::Readable)));
-    assert_eq!(faults, []);
+    Promise::History.check(|| assert_eq!(faults, []));
 }
 
 #[test]
 fn fixed_histories_hold() {
     search(Search { seeds: FIXED_SEEDS.into(), steps: FIXED_STEPS, jobs: 5, shortening: 120 });
-}
-
-fn pod(host: Host) -> Pod {
-    Pod {
-        host,
-        namespace: Namespace::Shop,
-        app: 0,
-        is_web: false,
-        has_gateway: true,
-        publishes: false,
-        is_router: false,
-        networks: 0,
-    }
-}
-
-#[test]
-fn stream_between_lans_loses_an_alias_that_ends_while_the_other_lan_is_away() {
-    let route = |host, mode| Step::Route(host, Some(mode));
-    let steps = vec![
-        Step::Join(0, pod(EDGE)),
-        Step::Expose(EDGE, true),
-        Step::Expose(3, true),
-        route(EDGE, Mode::Alias),
-        route(3, Mode::Masquerade),
-        Step::Route(3, None),
-        route(EDGE, Mode::Masquerade),
-        route(3, Mode::Masquerade),
-    ];
-    play(&History { mesh: Mesh::default(), steps }).expect("the history holds");
-}
-
-#[test]
-fn packets_between_lans_do_not_take_the_uplink_of_a_gateway_that_loses_its_cable() {
-    let gateways = [EDGE, 3]
-        .into_iter()
-        .flat_map(|host| [Step::Expose(host, true), Step::Route(host, Some(Mode::Masquerade))]);
-    let steps = [Step::Join(0, pod(EDGE))].into_iter().chain(gateways);
-    let steps = steps.chain([Step::Cable(3, false)]).collect();
-    let mesh = Mesh { dual_stack: true, ..Mesh::default() };
-    let result = play(&History { mesh, steps });
-    Promise::Encryption.check(|| {
-        assert!(result.as_ref().err().is_none_or(|it| it.fault != Fault::Readable), "{result:?}")
-    });
-    result.expect("the history holds");
-}
-
-#[test]
-fn connections_stay_with_another_node_when_their_own_can_serve_them_again() {
-    let exit =
-        |via: &[Host]| Step::Exit(1, Some(Exit { app: 0, namespace: None, via: via.into() }));
-    let gateways = [2, 3].map(|host| Step::Route(host, Some(Mode::Masquerade)));
-    let changes = [Step::Cable(2, false), Step::Cable(2, true), exit(&[1]), exit(&[2, 1])];
-    let steps = (0..3).map(|id| Step::Attach(id, pod(2))).chain(gateways).chain(changes).collect();
-    play(&History { mesh: Mesh::default(), steps }).expect("the history holds");
 }
 
 #[test]

@@ -138,6 +138,11 @@ impl Hosts {
             Step::Partition(host) => self.lab.partition(&[vec![host]]).map_err(failed),
             Step::Heal(_) => self.lab.heal().map_err(failed),
             Step::Damage(host, damage) => self.damage(host, damage, before.is_running(host)),
+            Step::Forget(host) => {
+                self.traffic()
+                    .let_partners_speak_after(|| drop(self.lab.shell(host, "conntrack -F")));
+                Ok(())
+            }
             Step::Filter(filter) => self.trace_through(filter, after),
             Step::Software(host, software) => self.start_software(host, software),
         }

@@ -1,30 +1,35 @@
-//! Keeps all flows and queries going, watches the uplinks, and compares what happens with the model.
+//! Keeps all flows and queries going, and notes the packets that break a limit.
 //!
 //! Each request carries the tick at which it was sent. It breaks a limit only if that has held from then until it is seen, so
 //! no verdict depends on a delay.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::AsRawFd;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use nix::sys::socket::{LinkAddr, recvfrom, setsockopt, sockopt};
-use socket2::{Domain, Socket, Type};
-use weft_histories::world::{HOSTS, Host, MACHINE, Network, group_of, lan_of};
+use socket2::{Socket, Type};
+use weft_histories::world::{HOSTS, Host, MACHINE, Network, group_of, lan_of, service_of};
 use weft_histories::{
-    Change, Fate, Fault, Flow, Limits, Model, Name, PodId, Sender, Source, Target,
+    Change, Damage, Exemption, Fault, Flow, Limits, Model, Name, PodId, Sender, Source, Step,
+    Target,
 };
 use weft_netio::netns::Netns;
 
-use super::flows::{Client, GROUP_PORT, Message, PORT, PUBLISHED, Server};
+use super::flows::{Client, GROUP_PORT, Message, PARTNER_PORT, PORT, PUBLISHED, Server};
 use super::queries::Query;
 use crate::probe::open;
 
 const TICK: Duration = Duration::from_millis(20);
 
 /// The number of ticks between two datagrams of a stream.
-const PERIOD: u32 = 7;
+pub(super) const PERIOD: u32 = 7;
+
+/// The number of ticks for which a connection counts as too young for its gateway to be saved.
+const YOUTH: u32 = 20 * PERIOD;
+
+/// The first of the fixed ports from which Pods talk with partners.
+const FIXED_PORTS: u16 = 20_000;
 
 /// A network namespace with clients or servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,24 +52,28 @@ impl From<Sender> for Machine {
 }
 
 /// A flow with its clients.
-struct Watched {
-    flow: Flow,
-    ends: (Option<IpAddr>, SocketAddr),
+pub(super) struct Watched {
+    pub(super) flow: Flow,
+    pub(super) ends: (Option<IpAddr>, SocketAddr),
     /// The UDP stream that is as old as the flow, and the one that has begun after the last step.
-    old: Client,
-    new: Option<Client>,
-    connection: Option<Client>,
+    pub(super) old: Client,
+    pub(super) new: Option<Client>,
+    pub(super) connection: Option<Client>,
     /// A connection that begins after the last step, and so shows the best node. A stream that has never had a reply tells an exit nothing.
-    scout: Option<Client>,
+    pub(super) scout: Option<Client>,
     /// The source address of the connection while it must survive.
-    kept: Option<Source>,
-    /// Whether requests get no echo. The echo of one that slips through a stated gap would open a flow in the other direction.
-    is_muted: bool,
+    pub(super) kept: Option<Source>,
+    /// The tick at which the connection first worked.
+    pub(super) kept_since: u32,
+    /// A UDP stream from a fixed port to a partner that keeps sending.
+    pub(super) call: Option<Client>,
+    /// Whether the old stream must not pause during this step.
+    pub(super) is_steady: bool,
     /// The tick of the newest request that has arrived.
-    arrived: u32,
+    pub(super) arrived: u32,
     /// The ticks since which each host denies the flow, and since which it is secret on each uplink.
     denied: BTreeMap<Host, u32>,
-    secret: BTreeMap<Host, u32>,
+    pub(super) secret: BTreeMap<Host, u32>,
 }
 
 impl Watched {
@@ -80,17 +89,30 @@ impl Watched {
     }
 }
 
+/// Returns whether a flow has a stream to a partner. A denied one has none, because a Pod may still reply to it.
+fn has_partner(flow: Flow, model: &Model) -> bool {
+    model.mesh.partners
+        && matches!((flow.from, flow.to), (Sender::Pod(_), Target::Internet | Target::Device(_)))
+        && model.denials(flow) == [None; 2]
+}
+
 #[derive(Default)]
 pub(super) struct Traffic {
     machines: BTreeMap<Machine, (Netns, Vec<Server>)>,
     /// The addresses of all machines, including those that are gone. IPv4 comes first.
-    addresses: BTreeMap<Machine, Vec<IpAddr>>,
-    flows: BTreeMap<u32, Watched>,
+    pub(super) addresses: BTreeMap<Machine, Vec<IpAddr>>,
+    pub(super) flows: BTreeMap<u32, Watched>,
     last_flow: u32,
-    queries: BTreeMap<(Host, Name), Query>,
-    tick: u32,
+    pub(super) queries: BTreeMap<(Host, Name), Query>,
+    pub(super) tick: u32,
     /// The tick at which the last step was in force everywhere.
-    settled: u32,
+    pub(super) settled: u32,
+    /// The tick until which only partners send in their streams.
+    partners_until: u32,
+    /// The Pods whose Services each host translates.
+    pub(super) services: BTreeSet<(Host, PodId)>,
+    /// The tick of the last control message that was seen on each uplink.
+    pub(super) sniffed: BTreeMap<Host, u32>,
     /// The broken promises, in the order in which they were seen.
     pub(super) faults: Vec<(Fault, String)>,
 }
@@ -101,11 +123,7 @@ impl Traffic {
         let traffic = Arc::<Mutex<Self>>::default();
         let (shared, switch) = (Arc::downgrade(&traffic), open(switch));
         let run = move || {
-            const ALL_PROTOCOLS: u16 = 3;
-            let protocol = i32::from(ALL_PROTOCOLS.to_be()).into();
-            let wire = Socket::new(Domain::PACKET, Type::RAW.nonblocking(), Some(protocol))
-                .expect("a socket");
-            setsockopt(&wire, sockopt::RcvBufForce, &(8 << 20)).expect("a socket option");
+            let wire = super::uplinks::sniffer();
             while shared
                 .upgrade()
                 .and_then(|it| it.lock().ok().map(|mut it| it.turn(&wire)))
@@ -122,11 +140,12 @@ impl Traffic {
         self.tick += 1;
         self.watch_uplinks(wire);
         let mut arrived = Vec::new();
-        let is_muted = |flow| self.flows.get(&flow).is_some_and(|it| it.is_muted);
-        self.machines
-            .values_mut()
-            .flat_map(|(_, servers)| servers)
-            .for_each(|it| it.serve(&mut arrived, is_muted));
+        for server in self.machines.values_mut().flat_map(|(_, servers)| servers) {
+            server.serve(&mut arrived);
+            if self.tick.is_multiple_of(PERIOD) {
+                server.speak();
+            }
+        }
         for message in arrived {
             let Some(watched) = self.flows.get_mut(&message.flow) else { continue };
             watched.arrived = watched.arrived.max(message.sent);
@@ -138,7 +157,8 @@ impl Traffic {
         for (number, watched) in self.flows.iter_mut().filter(|(number, _)| is_due(**number)) {
             let new =
                 watched.new.iter_mut().chain(&mut watched.scout).filter(|it| it.echo.is_none());
-            for client in new.chain([&mut watched.old]).chain(&mut watched.connection) {
+            let call = watched.call.as_mut().filter(|_| self.tick > self.partners_until);
+            for client in new.chain(call).chain([&mut watched.old]).chain(&mut watched.connection) {
                 client.send(Message::request(*number, self.tick));
             }
             if let Some((source, error)) =
@@ -159,33 +179,10 @@ impl Traffic {
         }
     }
 
-    fn watch_uplinks(&mut self, wire: &Socket) {
-        const OUTGOING: u8 = 4;
-        let mut frame = vec![0; 1 << 16];
-        while let Ok((len, Some(from))) = recvfrom::<LinkAddr>(wire.as_raw_fd(), &mut frame) {
-            let message = Message::decode(&frame[..len]).filter(|_| from.pkttype() != OUTGOING);
-            let Some((message, watched)) =
-                message.and_then(|it| Some((it, self.flows.get(&it.flow)?)))
-            else {
-                continue;
-            };
-            let port =
-                nix::net::if_::if_indextoname(u32::try_from(from.ifindex()).expect("an index"));
-            let host =
-                port.ok().and_then(|name| name.to_str().ok()?.strip_prefix('h')?.parse().ok());
-            if let Some(host) =
-                host.filter(|it| watched.secret.get(it).is_some_and(|since| *since <= message.sent))
-            {
-                let header: String = frame[14..(len - 32).min(62)]
-                    .iter()
-                    .map(|byte| format!("{byte:02x}"))
-                    .collect();
-                self.faults.push((
-                    Fault::Readable,
-                    format!("{:?} on the uplink of h{host}: {header}", watched.flow),
-                ));
-            }
-        }
+    /// Changes a host while nothing is sent. In the streams with partners, these then send first.
+    pub(super) fn let_partners_speak_after(&mut self, change: impl FnOnce()) {
+        change();
+        self.partners_until = self.tick + 2 * PERIOD;
     }
 
     /// Returns the number of datagrams that a stream has sent if it is as old as the history.
@@ -217,12 +214,16 @@ impl Traffic {
 
     pub(super) fn remove_machine(&mut self, machine: Machine) {
         let is_server = |to| match to {
-            Target::Pod(id) | Target::Group(id) => machine == Machine::Pod(id),
-            Target::Host(host) => machine == Machine::Host(host),
+            Target::Pod(id) | Target::Group(id) | Target::Service(id) | Target::NodePort(id) => {
+                machine == Machine::Pod(id)
+            }
+            Target::Host(host) | Target::ClosedGateway(host) => machine == Machine::Host(host),
             _ => false,
         };
         self.flows.retain(|_, it| machine != it.flow.from.into() && !is_server(it.flow.to));
         self.queries.retain(|(host, _), _| machine != Machine::Host(*host));
+        self.services
+            .retain(|&(host, id)| ![Machine::Host(host), Machine::Pod(id)].contains(&machine));
         self.machines.remove(&machine);
     }
 
@@ -230,13 +231,21 @@ impl Traffic {
     pub(super) fn begin(&mut self, change: &Change) {
         let flows = change.after.flows();
         self.flows.retain(|_, it| flows.contains(&it.flow));
-        let ends_gap = HOSTS.into_iter().any(|host| change.before.lacks_rules(host));
+        if let Step::Damage(host, Damage::Firewall | Damage::SavedRules) = change.step {
+            // This deletes the host's Services too.
+            self.services.retain(|(proxy, _)| *proxy != host);
+            self.flows.retain(|_, Watched { flow, .. }| {
+                !Exemption::Untranslated
+                    .skips_if(flow.to.is_service() && change.after.entry(*flow) == host)
+            });
+        }
         for watched in self.flows.values_mut() {
-            let mut deniers = change.before.denials(watched.flow).into_iter().flatten();
-            let has_gap = ends_gap || deniers.any(|host| change.lifts_rules(host));
-            watched.is_muted = !watched.denied.is_empty() || has_gap;
-            watched.limit(change.limits(watched.flow), self.tick);
-            watched.kept.take_if(|source| !change.keeps(watched.flow, *source));
+            let (flow, is_young) = (watched.flow, self.tick < watched.kept_since + YOUTH);
+            watched.limit(change.limits(flow), self.tick);
+            watched.is_steady = watched.kept.is_some() && change.is_steady(flow);
+            watched.old.longest_gap = 0;
+            watched.kept.take_if(|source| !change.keeps(flow, *source, is_young));
+            watched.call.take_if(|_| !has_partner(flow, &change.after));
             (watched.new, watched.scout) = (None, None);
         }
         for ((host, name), query) in &mut self.queries {
@@ -247,7 +256,13 @@ impl Traffic {
     /// Begins the flows whose machines have appeared.
     pub(super) fn open_flows(&mut self, change: &Change) {
         for flow in change.after.flows() {
-            let lacks_server = matches!(flow.to, Target::Host(it) if !self.has(Machine::Host(it)));
+            let lacks_server = match flow.to {
+                Target::Host(host) | Target::ClosedGateway(host) => !self.has(Machine::Host(host)),
+                Target::Service(id) | Target::NodePort(id) => {
+                    !self.services.contains(&(change.after.entry(flow), id))
+                }
+                _ => false,
+            };
             if !self.has(flow.from.into())
                 || lacks_server
                 || self.flows.values().any(|it| it.flow == flow)
@@ -266,7 +281,9 @@ impl Traffic {
                 connection: None,
                 scout: None,
                 kept: None,
-                is_muted: false,
+                kept_since: 0,
+                call: None,
+                is_steady: false,
                 arrived: 0,
                 denied: BTreeMap::new(),
                 secret: BTreeMap::new(),
@@ -284,7 +301,9 @@ impl Traffic {
         self.settled = self.tick;
         for (number, mut watched) in std::mem::take(&mut self.flows) {
             watched.limit(after.limits(watched.flow), self.tick);
-            watched.is_muted = false;
+            if has_partner(watched.flow, after) && watched.call.is_none() {
+                watched.call = Some(self.call(watched.flow));
+            }
             let mut new = self.client(watched.flow, Type::DGRAM, watched.ends);
             // A slow line has no room for large datagrams.
             new.is_large = !after.mesh.slow_line && (number + self.tick).is_multiple_of(3);
@@ -306,89 +325,6 @@ impl Traffic {
         }
     }
 
-    /// Returns the differences between the settled model and what flows and names do.
-    pub(super) fn compare(&mut self, model: &Model) -> Result<(), String> {
-        let mut differences = Vec::new();
-        for (number, mut watched) in std::mem::take(&mut self.flows) {
-            let fate = model.fate(watched.flow);
-            if let Err(why) = self.compare_flow(&mut watched, model) {
-                differences.push(format!(
-                    "{:?} {:?} should be {fate:?}, but {why}",
-                    watched.flow, watched.ends
-                ));
-            }
-            self.flows.insert(number, watched);
-        }
-        for ((host, name), query) in &self.queries {
-            let wanted = model.resolve(*host, *name);
-            let is_wanted = |address| {
-                wanted.reached.iter().any(|id| self.addresses[&Machine::Pod(*id)].contains(address))
-            };
-            let is_right = query.answer.as_ref().is_some_and(|got| match wanted.reached.len() {
-                0 => got.is_empty() || wanted.has_others,
-                _ => !got.is_empty() && got.iter().all(is_wanted),
-            });
-            differences.extend(
-                (!is_right)
-                    .then(|| format!("{name} on h{host} is {:?}, not {wanted:?}", query.answer)),
-            );
-        }
-        differences
-            .first()
-            .map_or(Ok(()), |first| Err(format!("{first} (1 of {})", differences.len())))
-    }
-
-    fn compare_flow(&self, watched: &mut Watched, model: &Model) -> Result<(), String> {
-        let fate = &model.fate(watched.flow);
-        let is_silent = self.tick > watched.arrived.max(self.settled) + 2 * PERIOD;
-        let (flow, ends) = (watched.flow, watched.ends);
-        if flow.to == Target::Internet && *fate != Fate::Unspecified {
-            watched.scout.get_or_insert_with(|| self.client(flow, Type::STREAM, ends));
-        }
-        let sources = match fate {
-            Fate::Arrives(_) if matches!(watched.flow.to, Target::Group(_)) => {
-                return (watched.arrived > self.settled)
-                    .then_some(())
-                    .ok_or("nothing arrives".to_owned());
-            }
-            Fate::Arrives(sources) => sources,
-            Fate::Lost if !is_silent => return Err("it arrives".to_owned()),
-            Fate::Lost | Fate::Unspecified => return Ok(()),
-        };
-        let source_of = |what: &str, client: &mut Client| {
-            client.receive();
-            let echo = client
-                .echo
-                .filter(|it| it.sent > self.settled)
-                .ok_or(format!("{what} gets no echo"))?;
-            let source = sources.iter().find(|it| self.source(flow, **it) == echo.seen);
-            source.copied().ok_or(format!("{what} comes from {}", echo.seen))
-        };
-        source_of("the old stream", &mut watched.old)?;
-        if let Some(new) = &mut watched.new {
-            let what =
-                if new.is_large { "a new stream of large datagrams" } else { "a new stream" };
-            source_of(what, new).inspect_err(|_| new.echo = None)?;
-        }
-        if let Some(best) = model.first_choice(flow) {
-            let scout = watched.scout.get_or_insert_with(|| self.client(flow, Type::STREAM, ends));
-            let source = source_of("a further connection", scout);
-            // It stays with the node that was the best when it began.
-            if source != Ok(best) {
-                watched.scout.take_if(|it| it.echo.is_some() || it.error.is_some());
-                return Err(
-                    source.map_or_else(|why| why, |it| format!("{it:?} is not the first choice"))
-                );
-            }
-        }
-        watched.connection.take_if(|it| it.error.is_some() && watched.kept.is_none());
-        let connection =
-            watched.connection.get_or_insert_with(|| self.client(flow, Type::STREAM, ends));
-        let what = if watched.kept.is_some() { "the old connection" } else { "a new connection" };
-        watched.kept = Some(source_of(what, connection)?);
-        Ok(())
-    }
-
     /// Returns the source and the destination of a flow, as an operator names them.
     pub(super) fn ends_in_mesh(&self, flow: Flow, model: &Model) -> (IpAddr, SocketAddr) {
         (
@@ -397,10 +333,43 @@ impl Traffic {
         )
     }
 
-    fn client(&self, flow: Flow, kind: Type, (from, to): (Option<IpAddr>, SocketAddr)) -> Client {
+    /// Replaces the streams and connections that a host may now track as if the server had opened them. A later policy
+    /// would take their requests for replies. Returns whether there were any.
+    pub(super) fn renew_untracked(&mut self, change: &Change) -> bool {
+        let mut has_renewed = false;
+        for (number, mut watched) in std::mem::take(&mut self.flows) {
+            let mut hosts = change.after.hosts_of(watched.flow).into_iter();
+            let may_be_reversed =
+                watched.denied.is_empty() && hosts.any(|host| change.loses_tracking(host));
+            if Exemption::LostTracking.skips_if(may_be_reversed) {
+                watched.old = self.client(watched.flow, Type::DGRAM, watched.ends);
+                (watched.connection, watched.kept, has_renewed) = (None, None, true);
+            }
+            self.flows.insert(number, watched);
+        }
+        has_renewed
+    }
+
+    /// Opens a stream to a partner. The successor of a Pod uses the same port.
+    fn call(&self, flow: Flow) -> Client {
+        let Sender::Pod(id) = flow.from else { unreachable!("only Pods have partners") };
+        let partner = if let Target::Device(lan) = flow.to { lan + 1 } else { 0 };
+        let from =
+            (self.source(flow, Source::Own), FIXED_PORTS + u16::from_be_bytes([partner, id]));
+        let to = (self.server(flow).ip(), PARTNER_PORT);
+        let open = || Client::open(Type::DGRAM, Some(from.into()), to.into());
+        self.machines[&flow.from.into()].0.run(open).expect("the namespace exists")
+    }
+
+    pub(super) fn client(
+        &self,
+        flow: Flow,
+        kind: Type,
+        (from, to): (Option<IpAddr>, SocketAddr),
+    ) -> Client {
         self.machines[&flow.from.into()]
             .0
-            .run(|| Client::open(kind, from, to))
+            .run(|| Client::open(kind, from.map(|address| (address, 0).into()), to))
             .expect("the namespace exists")
     }
 
@@ -417,6 +386,11 @@ impl Traffic {
                 return (self.source(flow, Source::Uplink(host)), PUBLISHED).into();
             }
             Target::Group(id) => return (group_of(id, flow.is_ipv6), GROUP_PORT).into(),
+            Target::Service(id) => return (service_of(id, false, flow.is_ipv6), PORT).into(),
+            Target::NodePort(id) => return (service_of(id, true, flow.is_ipv6), PORT).into(),
+            Target::ClosedGateway(host) => {
+                return (self.source(flow, Source::Lan(host)), PORT).into();
+            }
             Target::Further(id) => Network::Further(id),
             Target::Device(lan) => Network::Lan(lan),
             Target::Alias => Network::Alias,
@@ -425,9 +399,10 @@ impl Traffic {
         (network.address(MACHINE, flow.is_ipv6), PORT).into()
     }
 
-    fn source(&self, Flow { from, is_ipv6, .. }: Flow, source: Source) -> IpAddr {
+    pub(super) fn source(&self, Flow { from, is_ipv6, .. }: Flow, source: Source) -> IpAddr {
         match source {
             Source::Own => self.addresses[&from.into()][usize::from(is_ipv6)],
+            Source::Host(host) => self.addresses[&Machine::Host(host)][usize::from(is_ipv6)],
             Source::Alias => Network::Alias.address(MACHINE, is_ipv6),
             Source::Lan(host) => Network::Lan(lan_of(host).expect("a LAN")).address(host, is_ipv6),
             Source::Uplink(host) if is_ipv6 => format!("fd99::{host}").parse().expect("an address"),

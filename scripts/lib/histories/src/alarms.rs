@@ -7,7 +7,7 @@ impl Model {
     /// Returns whether the history has given a host of a healthy mesh the cause of the problem with this code.
     pub fn has_cause_for(&self, host: Host, code: &str) -> bool {
         match code {
-            "host-repaired" => self.doubting.contains(&host),
+            "host-repaired" => self.disturbed.contains(&host),
             "connection-limit" => self.mesh.low_limit,
             // The target is on the Internet, so a gateway that is no exit ignores it.
             "health-target" => {

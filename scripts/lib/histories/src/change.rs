@@ -1,7 +1,9 @@
 //! The promises that hold during a step.
 
-use crate::world::{EDGE, HUBS, Host, lan_of};
-use crate::{Damage, End, Fate, Flow, Limits, Model, Name, Sender, Source, Step, Target};
+use crate::world::{EDGE, HOSTS, HUBS, Host, lan_of};
+use crate::{
+    Damage, End, Exemption, Fate, Flow, Limits, Model, Name, Sender, Source, Step, Target,
+};
 
 /// A step with the states around it.
 #[derive(Debug)]
@@ -24,90 +26,162 @@ impl Change {
         self.step == Step::Restart(host, End::PowerCut)
     }
 
-    /// Returns whether a host learns of several changes one by one, so that it briefly enforces a mix of old and new orders.
-    fn learns_gradually(&self, host: Host) -> bool {
-        matches!(self.step, Step::Heal(_)) && self.before.has_missed_changes(host)
-    }
-
     /// Returns whether a host is without some of its nftables rules for a part of the step.
     pub fn lifts_rules(&self, host: Host) -> bool {
         matches!(self.step, Step::Damage(on, damage) if on == host && damage.lifts_rules())
             || self.before.lacks_rules(host)
     }
 
+    /// Returns whether a host may have to track running connections again, from whichever packet comes first.
+    pub fn loses_tracking(&self, host: Host) -> bool {
+        self.step == Step::Forget(host)
+            || self.before.lacks_rules(host) && !self.after.lacks_rules(host)
+    }
+
     /// Returns the limits that hold from the beginning of the step for a flow of [`Self::after`].
     pub fn limits(&self, flow: Flow) -> Limits {
-        let Limits { mut denied_at, mut secret_at } = self.after.limits(flow);
-        let (entry, is_from_host) =
-            (self.after.entry(flow), matches!(flow.from, Sender::Host(_) | Sender::Device));
+        let mut limits = self.lasting_limits(flow);
+        limits.denied_at.retain(|host| self.may_admit(flow, *host).is_none());
+        limits.secret_at.retain(|_| self.may_leak(flow).is_none());
+        limits
+    }
+
+    /// Returns the limits that the states before and after the step have in common.
+    fn lasting_limits(&self, flow: Flow) -> Limits {
+        let mut limits = self.after.limits(flow);
         if self.old_flows.contains(&flow) {
             let old = self.before.limits(flow);
             let is_new_server =
                 self.before.receiver(flow).is_none() && matches!(flow.to, Target::Port(_));
-            denied_at.retain(|host| is_new_server || old.denied_at.contains(host));
-            secret_at.retain(|host| old.secret_at.contains(host));
-        } else if is_from_host || matches!(flow.to, Target::Further(_)) {
-            // Nothing waits for a host's first address, or for other hosts to learn of a prefix.
-            secret_at.clear();
+            limits.denied_at.retain(|host| is_new_server || old.denied_at.contains(host));
+            limits.secret_at.retain(|host| old.secret_at.contains(host));
         }
-        // These are the gaps that docs/security.md states.
-        denied_at.retain(|host| !self.lifts_rules(*host) && !self.learns_gradually(*host));
-        let has_no_rules =
-            self.is_rebooted(entry) || self.step == Step::Damage(entry, Damage::Rules);
-        if is_from_host && has_no_rules
-            || self.learns_gradually(entry) && !matches!(flow.to, Target::Pod(_))
-        {
-            secret_at.clear();
-        }
-        Limits { denied_at, secret_at }
+        limits
     }
 
-    /// Returns whether a connection that worked with this source must survive the step.
-    pub fn keeps(&self, flow: Flow, source: Source) -> bool {
+    fn may_admit(&self, flow: Flow, host: Host) -> Option<Exemption> {
+        if self.step == Step::Damage(host, Damage::SavedRules)
+            && self.before.has_outdated_copy(host)
+        {
+            return Some(Exemption::OutdatedRules);
+        }
+        let is_open = flow.from == Sender::Device && !self.after.has_guarded_end(flow, host);
+        (is_open && self.lifts_rules(host)).then_some(Exemption::ExposedWithoutRules)
+    }
+
+    fn may_leak(&self, flow: Flow) -> Option<Exemption> {
+        let (entry, is_new) = (self.after.entry(flow), !self.old_flows.contains(&flow));
+        let is_from_host = matches!(flow.from, Sender::Host(_) | Sender::Device);
+        let gets_address = self.is_rebooted(entry) || is_new && !self.before.has_address(entry);
+        match flow.to {
+            Target::Further(_) if is_new => Some(Exemption::UnknownPrefix),
+            _ if is_from_host && gets_address => Some(Exemption::HostWithoutAddress),
+            Target::Device(_)
+                if is_from_host && self.step == Step::Damage(entry, Damage::Rules) =>
+            {
+                Some(Exemption::DeletedRoutingRules)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns whether a connection that worked with this source must survive the step. Counts an exemption.
+    pub fn keeps(&self, flow: Flow, source: Source, is_young: bool) -> bool {
         let Fate::Arrives(sources) = self.after.fate(flow) else { return false };
+        let is_unsaved = is_young
+            && sources.len() > 1
+            && self.step == Step::Restart(self.after.entry(flow), End::Crash);
+        sources.contains(&source)
+            && self.may_cut(flow, source).inspect(|exemption| exemption.count(1)).is_none()
+            && !Exemption::UnsavedGateway.skips_if(is_unsaved)
+    }
+
+    fn may_cut(&self, flow: Flow, source: Source) -> Option<Exemption> {
         let entry = self.after.entry(flow);
         let translator = match (source, flow.to) {
-            (Source::Lan(host) | Source::Uplink(host), _) | (_, Target::Port(host)) => Some(host),
+            (Source::Lan(host) | Source::Uplink(host) | Source::Host(host), _)
+            | (_, Target::Port(host)) => Some(host),
+            (_, Target::Service(_)) => Some(entry),
             (Source::Alias, _) | (_, Target::Device(_)) => Some(EDGE),
             (Source::Own, _) => None,
         };
-        let hosts = [Some(entry), translator, self.after.last_host(flow)];
-        let has_reason = match self.step {
-            // Without its translation, a packet meets a closed port.
-            Step::Damage(..) => translator
-                .into_iter()
-                .chain(self.before.has_alias(flow).then_some(EDGE))
-                .any(|host| self.lifts_rules(host)),
-            // The other gateway then sees another source.
-            Step::Route(EDGE, _)
-                if flow.from == Sender::Device
-                    && self.before.has_alias(flow) != self.after.has_alias(flow) =>
+        let translates =
+            |host| translator == Some(host) || host == EDGE && self.before.has_alias(flow);
+        let is_end = |host| host == entry || self.after.last_host(flow) == Some(host);
+        match self.step {
+            Step::Damage(host, damage) if damage.lifts_rules() && translates(host) => {
+                Some(Exemption::Untranslated)
+            }
+            // The kernel deletes the entries that are masqueraded to an address which goes away.
+            Step::Damage(host, Damage::Addresses | Damage::Bridge(_))
+                if source == Source::Host(host) =>
             {
-                true
+                Some(Exemption::LostTracking)
             }
-            // Only a gateway marks the connections that its Pods open through another one.
-            Step::Route(host, Some(_)) if host == entry && translator != Some(entry) => {
+            Step::Forget(host) => {
+                // The entry also has the way of replies to a LAN, and a gateway's choice of another one.
+                let has_way = flow.from == Sender::Device && is_end(host)
+                    || host == entry && translator.is_some() && self.after.leads_outside(host);
+                (translates(host) || has_way || self.after.has_guarded_end(flow, host))
+                    .then_some(Exemption::LostTracking)
+            }
+            Step::Route(EDGE, _) if self.before.has_alias(flow) != self.after.has_alias(flow) => {
+                Some(Exemption::NewAlias)
+            }
+            Step::Route(host, Some(_))
+                if host == entry && !translates(host) && lan_of(host) == Some(0) =>
+            {
                 matches!((flow.from, flow.to), (Sender::Pod(_), Target::Device(0)))
-                    && lan_of(host) == Some(0)
+                    .then_some(Exemption::NewGateway)
             }
-            // A daemon saves the gateways of new flows only once a second.
-            Step::Restart(host, End::Crash) => host == entry && sources.len() > 1,
-            _ => hosts
-                .into_iter()
-                .flatten()
-                .any(|host| self.is_rebooted(host) || self.learns_gradually(host)),
-        };
-        sources.contains(&source) && !has_reason
+            Step::Restart(host, End::PowerCut) if is_end(host) || translates(host) => {
+                Some(Exemption::PowerCut)
+            }
+            _ => None,
+        }
     }
 
-    /// Returns whether a host must never answer during the step that a name has no address.
+    /// Returns whether a flow of [`Self::after`] must work without a pause during the step. Counts an exemption.
+    pub fn is_steady(&self, flow: Flow) -> bool {
+        let fate = self.after.fate(flow);
+        let is_unchanged = matches!(fate, Fate::Arrives(_))
+            && self.old_flows.contains(&flow)
+            && self.before.fate(flow) == fate
+            && self.before.has_alias(flow) == self.after.has_alias(flow);
+        let is_on_the_way = |host| self.after.may_pass(flow, host);
+        is_unchanged
+            && !Exemption::HostOnTheWay
+                .skips_if(self.step.disturbed_host().is_some_and(is_on_the_way))
+    }
+
+    /// Returns whether a host must never answer during the step that a name has no address. Counts an exemption.
     pub fn keeps_name(&self, host: Host, name: Name) -> bool {
         let [before, after] =
             [&self.before, &self.after].map(|model| model.resolve(host, name).reached);
-        before
-            .intersection(&after)
-            .filter_map(|id| self.after.pod(*id))
-            .any(|pod| !self.is_rebooted(pod.host) && !self.loses_relay([host, pod.host]))
+        let mut pods = before.intersection(&after).filter_map(|id| self.after.pod(*id));
+        let are_lost =
+            pods.all(|pod| self.is_rebooted(pod.host) || self.loses_relay([host, pod.host]));
+        !before.is_disjoint(&after) && !Exemption::PowerCut.skips_if(are_lost)
+    }
+
+    /// Counts the exemptions from limits, fates, choices and answers, which a player reads many times in each step.
+    pub fn count_exemptions(&self) {
+        for flow in self.after.flows() {
+            let Limits { denied_at, secret_at } = self.lasting_limits(flow);
+            let admitted = denied_at.into_iter().filter_map(|host| self.may_admit(flow, host));
+            let others = [
+                self.may_leak(flow).filter(|_| !secret_at.is_empty()),
+                self.after.fate(flow).exemption(),
+                self.after.first_choice(flow).and_then(Result::err),
+                self.after.needs_relay(flow).and_then(Result::err),
+            ];
+            admitted.chain(others.into_iter().flatten()).for_each(|exemption| exemption.count(1));
+        }
+        for host in HOSTS.into_iter().filter(|host| self.after.is_running(*host)) {
+            let answers = self.after.names().into_iter().map(|name| self.after.resolve(host, name));
+            let open = answers.filter(|answer| answer.reached.is_empty() && answer.has_others);
+            Exemption::NameOfAbsentPod.count(open.count());
+        }
     }
 
     /// Returns whether a reboot parts two hosts, because it takes their last relay. Only the hubs listen on TCP.

@@ -3,14 +3,14 @@
 use std::cmp::Ordering;
 
 use crate::world::{EDGE, HUBS, Host, SPARE};
-use crate::{Fate, Flow, Model, Sender, Source, Target};
+use crate::{Exemption, Fate, Flow, Model, Sender, Source, Target};
 
 /// The priority of a gateway that states none.
 const DEFAULT_PRIORITY: u8 = 100;
 
 impl Model {
     /// Returns the source that a flow must get if it begins in the settled mesh, if that is one of several that work.
-    pub fn first_choice(&self, flow: Flow) -> Option<Source> {
+    pub fn first_choice(&self, flow: Flow) -> Option<Result<Source, Exemption>> {
         let Fate::Arrives(sources) = self.fate(flow) else { return None };
         let ranked = |source: Source| match source {
             Source::Lan(host) => {
@@ -20,7 +20,7 @@ impl Model {
             Source::Uplink(host) => {
                 Some((host, (self.exit_nodes(flow)?.iter().position(|it| *it == host)?, false)))
             }
-            Source::Own | Source::Alias => None,
+            Source::Own | Source::Alias | Source::Host(_) => None,
         };
         let [one, other] = sources[..] else { return None };
         let [(first, first_rank), (second, second_rank)] = [ranked(one)?, ranked(other)?];
@@ -36,18 +36,19 @@ impl Model {
             _ if entry == second => (second, other),
             _ => (host, source),
         };
-        (!self.doubting.contains(&host)).then_some(source)
+        Some(if self.doubting.contains(&host) { Err(Exemption::RecentOutage) } else { Ok(source) })
     }
 
     /// Returns the two hosts of a flow if its packets must take a relay, because their direct path loses packets.
-    pub fn needs_relay(&self, flow: Flow) -> Option<[Host; 2]> {
+    pub fn needs_relay(&self, flow: Flow) -> Option<Result<[Host; 2], Exemption>> {
         let (Sender::Pod(_), Target::Pod(_)) = (flow.from, flow.to) else { return None };
         let hosts = [self.entry(flow), self.receiver(flow)?.1.host];
         // A metered node that has chosen a second neighbour in vain seeks no other while the first one works.
         let may_be_alone =
             self.mesh.metered_spare && self.mesh.tcp_only && self.members.contains(&EDGE);
-        let has_relay = HUBS.into_iter().all(|it| self.is_present(it)) && !may_be_alone;
+        let has_relay = HUBS.into_iter().all(|it| self.is_present(it));
         let is_lossy = self.mesh.lossy && matches!(hosts, [1, SPARE] | [SPARE, 1]);
-        (is_lossy && has_relay && matches!(self.fate(flow), Fate::Arrives(_))).then_some(hosts)
+        (is_lossy && has_relay && matches!(self.fate(flow), Fate::Arrives(_)))
+            .then_some(if may_be_alone { Err(Exemption::MeteredWithoutRelay) } else { Ok(hosts) })
     }
 }

@@ -56,6 +56,7 @@ impl Model {
         flows.retain(|flow| {
             matches!(flow.from, Sender::Pod(_))
                 && !matches!(flow.to, Target::Group(_) | Target::Port(_) | Target::Host(_))
+                && !flow.to.is_service()
                 && matches!(self.fate(*flow), Fate::Arrives(_))
                 && self.is_present(self.entry(*flow))
         });

@@ -63,7 +63,8 @@ mod tests {
 
     /// Returns the reasons for which flows must take one of two nodes.
     fn choices(model: &Model) -> Vec<String> {
-        let chosen = model.flows().into_iter().filter_map(|it| Some((it, model.first_choice(it)?)));
+        let chosen =
+            model.flows().into_iter().filter_map(|it| Some((it, model.first_choice(it)?.ok()?)));
         let reason = |(flow, source)| match source {
             Source::Lan(host) | Source::Uplink(host) if host == model.entry(flow) => None,
             Source::Lan(SPARE) => Some("priority"),

@@ -183,7 +183,17 @@ impl History {
         let mut administrator = Dice::new(seed.rotate_left(8));
         let tiers = administrator.percent(50);
         let mut firewall = Dice::new(seed.rotate_left(24));
-        let mesh = Mesh { bystanders: Some(host), networks, tiers, targets, ..dice.mesh() };
+        let mut tracking = Dice::new(seed.rotate_left(40));
+        let [services, partners] = [50, 60].map(|chance| tracking.percent(chance));
+        let mesh = Mesh {
+            bystanders: Some(host),
+            services,
+            partners,
+            networks,
+            tiers,
+            targets,
+            ..dice.mesh()
+        };
         let mut model = Model::new(Dice::new(seed.rotate_left(48)).with_ranks(mesh));
         let (mut steps, mut count) = (Vec::new(), 0);
         while count < length {
@@ -206,6 +216,10 @@ impl History {
                 model.apply(&step);
                 steps.push(step);
                 count += 1;
+                let forget = Step::Forget(tracking.pick(&HOSTS));
+                steps.extend(
+                    (!is_opening && tracking.percent(6) && model.allows(&forget)).then_some(forget),
+                );
                 let filter = Step::Filter(firewall.filter());
                 steps.extend(
                     (!is_opening && firewall.percent(15) && model.allows(&filter))

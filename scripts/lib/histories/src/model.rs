@@ -18,24 +18,13 @@ struct Away {
     /// The orders as this host knows them, and as all others do.
     knows: Orders,
     others_know: Orders,
-    /// Whether this host has missed a change, and whether the others have. A later change may have undone it.
-    has_missed: bool,
-    others_have_missed: bool,
     /// Whether its nftables rules were flushed while no daemon ran.
     lacks_rules: bool,
 }
 
 impl Away {
     fn new(host: Host, end: Option<End>, orders: &Orders) -> Self {
-        Self {
-            host,
-            end,
-            knows: orders.clone(),
-            others_know: orders.clone(),
-            has_missed: false,
-            others_have_missed: false,
-            lacks_rules: false,
-        }
+        Self { host, end, knows: orders.clone(), others_know: orders.clone(), lacks_rules: false }
     }
 }
 
@@ -54,8 +43,12 @@ pub struct Model {
     without_internet: BTreeSet<Host>,
     /// The hosts that have ever lost one of the two. They may prefer others to themselves for a long time.
     pub(crate) shaken: BTreeSet<Host>,
-    /// The hosts that have lost one of the two, or met other software, since their daemon has started. They may doubt their health.
+    /// The hosts that have lost one of the two, or met other software, since their daemon has started.
+    pub(crate) disturbed: BTreeSet<Host>,
+    /// Those of them that were a gateway or an exit at that time. They may doubt their health.
     pub(crate) doubting: BTreeSet<Host>,
+    /// The orders that each host knew when its firewall's rules were last saved.
+    saved: BTreeMap<Host, Orders>,
     away: Option<Away>,
     /// The Pods that have ended, each with the number of steps since.
     ended: BTreeMap<PodId, (Pod, u8)>,
@@ -74,6 +67,8 @@ impl Model {
             without_internet: BTreeSet::new(),
             shaken: BTreeSet::new(),
             doubting: BTreeSet::new(),
+            disturbed: BTreeSet::new(),
+            saved: BTreeMap::new(),
             away: None,
             ended: BTreeMap::new(),
         }
@@ -92,11 +87,15 @@ impl Model {
         }
     }
 
-    /// Returns whether changes wait to reach a host, even if they cancel each other.
-    pub(crate) fn has_missed_changes(&self, host: Host) -> bool {
-        let has_missed =
-            |it: &Away| if it.host == host { it.has_missed } else { it.others_have_missed };
-        self.away.as_ref().is_some_and(has_missed)
+    /// Returns whether the saved rules of a host's firewall follow other orders than the present ones.
+    pub(crate) fn has_outdated_copy(&self, host: Host) -> bool {
+        self.saved.get(&host).is_some_and(|saved| saved != self.view(host))
+    }
+
+    /// Returns whether a host is a gateway or a node of the exit.
+    pub(crate) fn leads_outside(&self, host: Host) -> bool {
+        let Orders { routes, exit, .. } = self.view(host);
+        routes.contains_key(&host) || exit.iter().any(|exit| exit.via.contains(&host))
     }
 
     /// Returns whether a host has lost its nftables rules, and has no daemon that could restore them.
@@ -250,6 +249,7 @@ impl Model {
                 Software::Docker | Software::Router | Software::OneInterface | Software::Vpn(_),
             ) => self.is_running(*host) || !self.is_on(*host),
             Step::Software(..) => true,
+            Step::Forget(host) => self.is_on(*host),
             // The questions of a trace would open sessions, which evict others at a low limit.
             Step::Filter(_) => !self.mesh.low_limit,
         }
@@ -264,11 +264,16 @@ impl Model {
     /// Takes a step that the model [allows](Self::allows).
     pub fn apply(&mut self, step: &Step) {
         match *step {
-            Step::Damage(host, _) | Step::Software(host, _) => _ = self.doubting.insert(host),
-            Step::Restart(host, _) | Step::Start(host) => _ = self.doubting.remove(&host),
+            Step::Damage(host, _) | Step::Software(host, _) => self.disturb(host),
+            Step::Restart(host, _) | Step::Start(host) => {
+                self.disturbed.remove(&host);
+                self.doubting.remove(&host);
+            }
             _ => {}
         }
-        if self.refuses(step) || matches!(step, Step::Software(..) | Step::Filter(_)) {
+        if self.refuses(step)
+            || matches!(step, Step::Software(..) | Step::Filter(_) | Step::Forget(_))
+        {
             return;
         }
         self.ended.values_mut().for_each(|(_, age)| *age = age.saturating_add(1));
@@ -306,12 +311,10 @@ impl Model {
             Step::Stop(host, end) => self.away = Some(Away::new(host, Some(end), &self.orders)),
             Step::Partition(host) => self.away = Some(Away::new(host, None, &self.orders)),
             Step::Start(_) | Step::Heal(_) => self.away = None,
+            Step::Damage(host, _) if self.is_running(host) => {
+                self.saved.insert(host, self.view(host).clone());
+            }
             _ => {}
-        }
-        for hosts in [&mut self.shaken, &mut self.doubting] {
-            hosts.extend(
-                self.unplugged.iter().chain(&self.without_lan).chain(&self.without_internet),
-            );
         }
         if let Some(away) = &mut self.away {
             let is_there = self.orders.place_of(step) == Some(away.host);
@@ -319,9 +322,14 @@ impl Model {
             if is_there { &mut away.knows } else { &mut away.others_know }.apply(step);
         }
         self.orders.apply(step);
-        if let Some(away) = &mut self.away {
-            away.has_missed |= away.knows != self.orders;
-            away.others_have_missed |= away.others_know != self.orders;
+        for host in &(&self.unplugged | &self.without_lan) | &self.without_internet {
+            self.shaken.insert(host);
+            self.disturb(host);
         }
+    }
+
+    fn disturb(&mut self, host: Host) {
+        self.disturbed.insert(host);
+        self.doubting.extend(self.leads_outside(host).then_some(host));
     }
 }

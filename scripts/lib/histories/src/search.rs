@@ -1,10 +1,12 @@
 //! Plays seeds, and shortens a history that fails.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use crate::exemptions::Skipped;
 use crate::{Change, Mesh, Model, Step};
 
 /// A mesh, and the steps in it.
@@ -25,6 +27,10 @@ pub enum Fault {
     Readable,
     /// A connection was cut without a reason.
     Cut,
+    /// A flow has paused during a step that does not concern it.
+    Paused,
+    /// The player has not seen its own clear text on an uplink, so it would miss a leak.
+    Blind,
     /// The name of a living Pod had no address.
     Nameless,
     /// Flows or names do not come to agree with the model.
@@ -123,7 +129,9 @@ impl Search {
         if let Ok(text) = std::env::var("WEFT_HISTORY") {
             let history =
                 serde_json::from_str(&text).expect("WEFT_HISTORY must be a printed history");
-            return play(&history).inspect_err(|it| println!("{it:?}")).err().into_iter().collect();
+            let result = play(&history).inspect_err(|failure| println!("{failure:?}"));
+            print!("{}", Skipped::take());
+            return result.err().into_iter().collect();
         }
         let count = setting("WEFT_HISTORY_COUNT", self.seeds.len());
         let seeds: Vec<u64> = match std::env::var_os("WEFT_HISTORY_SEED") {
@@ -133,13 +141,18 @@ impl Search {
         let steps = setting("WEFT_HISTORY_STEPS", self.steps);
         let time = Duration::from_secs(setting("WEFT_HISTORY_SHORTENING", self.shortening));
         println!("{count} histories of {steps} steps, from seed {:?}", &seeds[..count.min(4)]);
+        let total = Mutex::new(Skipped::default());
         let try_seed = |seed| {
             let history = History::generate(seed, steps);
-            let failure = play(&history).err()?;
+            let result = play(&history);
+            total.lock().expect("no job panics").add(Skipped::take());
+            let failure = result.err()?;
             let Failure { steps, fault, detail } = &failure;
             let step = history.steps[..*steps].last();
             println!("seed {seed} fails at step {steps}, {step:?}: {fault:?}: {detail}");
             let short = history.shorten(&failure, time, &play);
+            // Replays do not count.
+            Skipped::take();
             println!(
                 "to replay seed {seed} in {} steps: WEFT_HISTORY='{}'",
                 short.steps.len(),
@@ -152,14 +165,16 @@ impl Search {
             let seeds = std::iter::from_fn(|| seeds.get(next.fetch_add(1, Ordering::Relaxed)));
             seeds.copied().filter_map(try_seed).collect::<Vec<_>>()
         };
-        std::thread::scope(|scope| {
+        let failures = std::thread::scope(|scope| {
             let jobs: Vec<_> = (0..setting("WEFT_HISTORY_JOBS", self.jobs).max(1))
                 .map(|_| scope.spawn(work))
                 .collect();
             jobs.into_iter()
                 .flat_map(|job| job.join().expect("the player does not panic"))
                 .collect()
-        })
+        });
+        print!("{}", total.lock().expect("no job panics"));
+        failures
     }
 }
 

@@ -40,6 +40,10 @@ pub struct Mesh {
     pub lossy: bool,
     /// Whether the hosts that can be removed are ephemeral, so that no operator removes them. Only the simulator plays this.
     pub ephemeral: bool,
+    /// Whether each Pod is behind two Services. Only real hosts play this.
+    pub services: bool,
+    /// Whether servers outside the mesh keep sending to fixed ports of Pods. Only real hosts play this.
+    pub partners: bool,
     /// The host that has other software, and machines around it that have nothing to do with the mesh.
     pub bystanders: Option<Host>,
     /// The number that decides which flows are watched, and in which address family.
@@ -346,4 +350,22 @@ pub enum Step {
     Software(Host, Software),
     /// Other software drops some packets until `weft trace` has named its rule. Only real hosts play this.
     Filter(Filter),
+    /// A host loses all entries of its connection tracking. Only real hosts play this.
+    Forget(Host),
+}
+
+impl Step {
+    /// Returns the host at which the step itself interrupts traffic.
+    pub(crate) fn disturbed_host(&self) -> Option<Host> {
+        match *self {
+            Self::Cable(host, _)
+            | Self::Remove(host)
+            | Self::Restart(host, _)
+            | Self::Stop(host, _)
+            | Self::Partition(host)
+            | Self::Damage(host, _)
+            | Self::Software(host, Software::Vpn(_)) => Some(host),
+            _ => None,
+        }
+    }
 }

@@ -54,7 +54,7 @@ pub enum TierPeer {
 }
 
 impl Pods {
-    fn has(self, pod: Pod) -> bool {
+    pub(crate) fn has(self, pod: Pod) -> bool {
         self.0.is_none_or(|it| it == pod.namespace) && self.1.is_none_or(|it| it == pod.app)
     }
 

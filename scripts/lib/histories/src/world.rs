@@ -46,6 +46,19 @@ pub fn group_of(pod: u8, is_ipv6: bool) -> IpAddr {
     if is_ipv6 { [0xff02, 0, 0, 0, 0, 0, 0, last.into()].into() } else { [224, 0, 0, last].into() }
 }
 
+/// The prefixes of all Services, IPv4 first.
+pub const SERVICES: [&str; 2] = ["10.96.0.0/16", "fd96::/64"];
+
+/// Returns the address of one of the two Services of a Pod.
+pub fn service_of(pod: u8, is_masqueraded: bool, is_ipv6: bool) -> IpAddr {
+    let (kind, last) = (u8::from(is_masqueraded), pod.saturating_add(1));
+    if is_ipv6 {
+        [0xfd96, 0, 0, 0, 0, 0, kind.into(), last.into()].into()
+    } else {
+        [10, 96, kind, last].into()
+    }
+}
+
 /// A network outside the mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Network {

@@ -40,6 +40,8 @@ pub enum Promise {
     Encryption,
     /// No data is lost.
     Durability,
+    /// A history agrees with the model. Many of its faults are races, which a second run would miss.
+    History,
 }
 
 impl Promise {

@@ -17,6 +17,7 @@ impl Simulation {
                 .question(flow, model)
                 .filter(|_| !matches!(flow.to, Target::Port(_) | Target::Group(_)))
             else {
+                Exemption::Undiagnosed.count(1);
                 continue;
             };
             let ends = [Some(model.entry(flow)), model.last_host(flow)];
@@ -24,6 +25,7 @@ impl Simulation {
             if ends.into_iter().flatten().any(|host| !model.is_present(host))
                 && ends[1].is_some_and(|it| Some(it) != ends[0])
             {
+                Exemption::Undiagnosed.count(1);
                 continue;
             }
             let other = is_whole.then(|| HOSTS[number % HOSTS.len()]);

@@ -6,6 +6,7 @@
 //! both with an edge that lacks IPv6.
 
 mod explanations;
+mod pauses;
 mod rare;
 mod steps;
 mod times;
@@ -15,7 +16,7 @@ use std::net::IpAddr;
 
 use weft_api::problem::Code;
 use weft_histories::world::{EDGE, HOSTS, Host, LOW_LIMIT};
-use weft_histories::{Change, Failure, Fault, History, Model, PodId, Search, Step};
+use weft_histories::{Change, Exemption, Failure, Fault, History, Model, PodId, Search, Step};
 
 use super::shell::{Kernel, Published, Shell};
 use super::*;
@@ -49,21 +50,25 @@ struct Simulation {
     identities: BTreeMap<Host, u16>,
     /// The addresses of all Pods, including those that have ended. IPv4 comes first.
     addresses: BTreeMap<PodId, Vec<IpAddr>>,
+    pauses: Option<pauses::Pauses>,
 }
 
 /// Plays a history, and returns the mesh as it is afterwards.
 fn simulate(history: &History) -> Result<Simulation, Failure> {
+    let mut history = history.clone();
+    history.mesh.services = false;
     let [low, high, ..] = history.mesh.salt.to_le_bytes();
     let mesh = LargeMesh::seeded(CONN_LIMIT, u16::from_le_bytes([low, high]));
     let mut simulation =
-        Simulation { mesh, identities: BTreeMap::new(), addresses: BTreeMap::new() };
+        Simulation { mesh, identities: BTreeMap::new(), addresses: BTreeMap::new(), pauses: None };
     simulation.found(&Model::new(history.mesh)).map_err(|(fault, detail)| Failure {
         steps: 0,
         fault,
         detail,
     })?;
-    let is_simulated =
-        |(_, change): &(_, Change)| !matches!(change.step, Step::Software(..) | Step::Filter(_));
+    let is_simulated = |(_, change): &(_, Change)| {
+        !matches!(change.step, Step::Software(..) | Step::Filter(_) | Step::Forget(_))
+    };
     (1..).zip(history.changes()).filter(is_simulated).try_for_each(|(steps, change)| {
         simulation.pass(&change).map_err(|(fault, detail)| Failure { steps, fault, detail })
     })?;
@@ -89,14 +94,22 @@ impl Simulation {
         tracing::info!(step = ?change.step, at = ?self.mesh.now.since_start());
         self.mesh.hosts.iter_mut().flat_map(|it| &mut it.shell).for_each(|shell| shell.log.clear());
         let promises = self.promises(change);
+        change.count_exemptions();
+        self.watch_pauses(change);
         self.take_step(change)?;
         let settled = self.await_that(|it| {
-            it.check_quiet(&change.after).and_then(|()| it.compare(&change.after))
+            it.check_quiet(&change.after).and_then(|()| it.compare(&change.after, &[]))
         });
-        if !(self.is_at_limit(&change.after) && self.check_quiet(&change.after).is_ok()) {
+        let full = self.hosts_at_limit(&change.after);
+        if settled.is_err() && !full.is_empty() {
+            let rest =
+                self.check_quiet(&change.after).and_then(|()| self.compare(&change.after, &full));
+            rest.map_err(|why| (Fault::Unsettled, why))?;
+        } else {
             settled?;
-            self.compare_explanations(&change.after).map_err(|why| (Fault::Diagnosis, why))?;
         }
+        self.compare_explanations(&change.after).map_err(|why| (Fault::Diagnosis, why))?;
+        self.check_pauses(&full)?;
         self.check_promises(change, &promises)?;
         if self.mesh.compare_health().is_err() {
             self.await_that(|simulation| simulation.mesh.compare_health())?;
@@ -122,13 +135,16 @@ impl Simulation {
         Ok(())
     }
 
-    /// Returns whether a host reports that the mesh's low limit leaves it too few connections. The model cannot foresee that.
-    fn is_at_limit(&self, model: &Model) -> bool {
+    /// Returns the hosts which report that the mesh's low limit leaves them too few connections.
+    fn hosts_at_limit(&self, model: &Model) -> Vec<Host> {
         let warns = |host: Host| {
             let problems = self.mesh.hosts[host - 1].engine.problems(self.mesh.now);
             problems.iter().any(|it| it.is(Code::ConnectionLimit))
         };
-        model.mesh.low_limit && HOSTS.into_iter().filter(|it| model.is_running(*it)).any(warns)
+        HOSTS
+            .into_iter()
+            .filter(|host| model.mesh.low_limit && model.is_running(*host) && warns(*host))
+            .collect()
     }
 
     /// Checks that each gateway which has seen replies from a working LAN soon names a machine there, which the other gateways can ask.
@@ -149,6 +165,7 @@ impl Simulation {
 
     fn run(&mut self, millis: u64) {
         self.mesh.run_until(self.mesh.now + Duration::from_millis(millis));
+        self.sample_pauses();
     }
 
     fn await_that(
@@ -177,6 +194,7 @@ impl Simulation {
             (1..).zip(&mut self.mesh.hosts).filter(|(_, it)| it.is_alive)
         {
             if shell.as_ref().is_some_and(|it| it.due.is_some())
+                || engine.mesh.node.holds_changes()
                 || engine.why_unproven(self.mesh.now).is_some()
             {
                 return Err(format!("h{host} is busy: {:?}", engine.why_unproven(self.mesh.now)));

@@ -188,7 +188,7 @@ impl Simulation {
             }
             // The time lets timers fire that short histories would never reach.
             Step::Damage(..) => self.run(15_000),
-            Step::Software(..) | Step::Filter(_) => {}
+            Step::Software(..) | Step::Filter(_) | Step::Forget(_) => {}
         }
         Ok(())
     }

@@ -101,6 +101,8 @@ impl Simulation {
             Target::Host(host) => {
                 self.shell(host).published.kernel.host.addresses.get(family)?.addr()
             }
+            // Only the kernel decides about these.
+            Target::Service(_) | Target::NodePort(_) | Target::ClosedGateway(_) => return None,
             Target::Further(id) => outside(Network::Further(id)),
             Target::Device(lan) => outside(Network::Lan(lan)),
             Target::Alias => outside(Network::Alias),
@@ -117,16 +119,14 @@ impl Simulation {
             Target::Alias => prefix(Network::Lan(1), flow.is_ipv6),
             Target::Internet => internet(Network::Internet.address(MACHINE, flow.is_ipv6)),
             Target::Port(host) => return model.reaches_internet(host).then_some(source),
-            Target::Pod(_) | Target::Group(_) | Target::Further(_) | Target::Host(_) => {
-                return Some(source);
-            }
+            _ => return Some(source),
         };
         let now = self.mesh.now;
         self.node(last).outside.forward(network, now).then_some(source)
     }
 
     /// Follows a packet. Returns the source with which it leaves the mesh or arrives, and the host at which it does.
-    fn send_inside(&mut self, flow: Flow, model: &Model) -> Option<(Source, Host)> {
+    pub(super) fn send_inside(&mut self, flow: Flow, model: &Model) -> Option<(Source, Host)> {
         let (entry, ends @ [source, destination]) = (model.entry(flow), self.ends(flow, model)?);
         let here = &self.shell(entry).published;
         let (rules, networks) = here.kernel.rules.as_ref().map(|it| (it, &it.networks))?;
@@ -200,6 +200,7 @@ impl Simulation {
             Target::Device(_) if flow.from == Sender::Device && !is_open => None,
             Target::Pod(_) | Target::Group(_) | Target::Port(_) => admits(rules, flow, ends)?
                 .then_some(if is_aliased { Source::Alias } else { Source::Own }),
+            Target::Service(_) | Target::NodePort(_) | Target::ClosedGateway(_) => None,
             Target::Host(host) => (host == last).then_some(Source::Own),
             Target::Further(_) => {
                 (is_served && model.receiver(flow)?.1.host == last && admits(rules, flow, ends)?)
@@ -233,19 +234,30 @@ impl Simulation {
         matches!(self.mesh.selected(from - 1, to - 1), Some(Path::Relay(_)))
     }
 
-    /// Returns a difference between the settled model and what flows and names do.
-    pub(super) fn compare(&mut self, model: &Model) -> Result<(), String> {
+    /// Returns a difference between the settled model and what flows and names do. `full` are the hosts at their limit
+    /// of connections.
+    pub(super) fn compare(&mut self, model: &Model, full: &[Host]) -> Result<(), String> {
         let mut result = Ok(());
         for flow in model.flows() {
+            // A host without rules has no published state that could be read.
+            if model.lacks_rules(model.entry(flow))
+                || Exemption::ConnectionLimit.skips_if(model.needs_connection(flow, full))
+            {
+                continue;
+            }
+            let (best, lossy) = (
+                model.first_choice(flow).and_then(Result::ok),
+                model.needs_relay(flow).and_then(Result::ok),
+            );
             match (model.fate(flow), self.send(flow, model)) {
-                (_, Some(source)) if model.first_choice(flow).is_some_and(|it| it != source) => {
+                (_, Some(source)) if best.is_some_and(|best| best != source) => {
                     result = Err(format!("{flow:?} has {source:?}, which is not the first choice"))
                 }
-                (_, Some(_)) if model.needs_relay(flow).is_some_and(|it| !self.is_relayed(it)) => {
+                (_, Some(_)) if lossy.is_some_and(|hosts| !self.is_relayed(hosts)) => {
                     result = Err(format!("{flow:?} takes the lossy path"))
                 }
                 (Fate::Arrives(sources), Some(source)) if sources.contains(&source) => {}
-                (Fate::Lost, None) | (Fate::Unspecified, _) => {}
+                (Fate::Lost, None) | (Fate::Unspecified(_), _) => {}
                 (fate, source) => {
                     result = Err(format!("{flow:?} should be {fate:?}, but has {source:?}"))
                 }
@@ -256,7 +268,11 @@ impl Simulation {
                 let (wanted, got) =
                     (model.resolve(host, name), resolve(&self.shell(host).published, name));
                 let addresses = wanted.reached.iter().map(|id| self.addresses[id][0]).collect();
-                if got != Some(addresses) && !(wanted.reached.is_empty() && wanted.has_others) {
+                if got != Some(addresses)
+                    && !(wanted.reached.is_empty() && wanted.has_others)
+                    && !Exemption::ConnectionLimit
+                        .skips_if(model.name_needs_connection(host, name, full))
+                {
                     return Err(format!("{name} on h{host} is {got:?}, not {wanted:?}"));
                 }
             }
@@ -270,7 +286,7 @@ impl Simulation {
         let lasting = change.before.flows().into_iter().filter(|flow| after.contains(flow));
         let working = lasting.filter(|flow| matches!(change.before.fate(*flow), Fate::Arrives(_)));
         let sources = working.filter_map(|flow| Some((flow, self.send(flow, &change.before)?)));
-        sources.filter(|(flow, source)| change.keeps(*flow, *source)).collect()
+        sources.filter(|(flow, source)| change.keeps(*flow, *source, false)).collect()
     }
 
     /// Checks everything that the hosts have published during a step.

@@ -1,0 +1,130 @@
+//! Short histories, each about one promise.
+
+use weft_histories::world::{EDGE, Host};
+use weft_histories::{
+    Action, Damage, End, Exit, Flow, History, Mesh, Mode, Namespace, Peer, Pod, Pods, Policy,
+    Sender, Step, Target, TierPeer, TierPolicy,
+};
+
+use crate::harness::Promise;
+
+fn holds(mesh: Mesh, steps: Vec<Step>) {
+    holds_for(&[], mesh, steps);
+}
+
+/// Plays the steps with a salt at which the flows from Pod 0 to these targets are watched.
+fn holds_for(targets: &[Target], mesh: Mesh, steps: Vec<Step>) {
+    let mut history = History { mesh, steps };
+    assert_eq!(history.changes().count(), history.steps.len(), "the model allows every step");
+    let is_suitable = |salt| {
+        history.mesh.salt = salt;
+        let flows = history.changes().last().expect("a step").after.flows();
+        targets.iter().all(|&to| flows.contains(&Flow { from: Sender::Pod(0), to, is_ipv6: false }))
+    };
+    assert!((0..10_000).any(is_suitable), "the flows exist");
+    Promise::History.check(|| super::play(&history).expect("the history holds"));
+}
+
+fn pod(host: Host) -> Pod {
+    Pod {
+        host,
+        namespace: Namespace::Shop,
+        app: 0,
+        is_web: false,
+        has_gateway: true,
+        publishes: false,
+        is_router: false,
+        networks: 0,
+    }
+}
+
+#[test]
+fn stream_between_lans_loses_an_alias_that_ends_while_the_other_lan_is_away() {
+    let route = |host, mode| Step::Route(host, Some(mode));
+    let steps = vec![
+        Step::Join(0, pod(EDGE)),
+        Step::Expose(EDGE, true),
+        Step::Expose(3, true),
+        route(EDGE, Mode::Alias),
+        route(3, Mode::Masquerade),
+        Step::Route(3, None),
+        route(EDGE, Mode::Masquerade),
+        route(3, Mode::Masquerade),
+    ];
+    holds(Mesh::default(), steps);
+}
+
+#[test]
+fn packets_between_lans_do_not_take_the_uplink_of_a_gateway_that_loses_its_cable() {
+    let gateways = [EDGE, 3]
+        .into_iter()
+        .flat_map(|host| [Step::Expose(host, true), Step::Route(host, Some(Mode::Masquerade))]);
+    let steps = [Step::Join(0, pod(EDGE))].into_iter().chain(gateways);
+    let steps = steps.chain([Step::Cable(3, false)]).collect();
+    let mesh = Mesh { dual_stack: true, ..Mesh::default() };
+    holds(mesh, steps);
+}
+
+#[test]
+fn connections_stay_with_another_node_when_their_own_can_serve_them_again() {
+    let exit =
+        |via: &[Host]| Step::Exit(1, Some(Exit { app: 0, namespace: None, via: via.into() }));
+    let gateways = [2, 3].map(|host| Step::Route(host, Some(Mode::Masquerade)));
+    let changes = [Step::Cable(2, false), Step::Cable(2, true), exit(&[1]), exit(&[2, 1])];
+    let steps = (0..3).map(|id| Step::Attach(id, pod(2))).chain(gateways).chain(changes).collect();
+    holds(Mesh::default(), steps);
+}
+
+#[test]
+fn isolated_pod_stays_closed_after_a_flush() {
+    let deny = Policy { app: Some(1), is_egress: false, allows: Peer::Nobody };
+    let steps = vec![
+        Step::Attach(0, pod(2)),
+        Step::Attach(1, Pod { app: 1, ..pod(2) }),
+        Step::Attach(2, pod(2)),
+        Step::Policy(1, Namespace::Shop, 0, Some(deny)),
+        Step::Damage(2, Damage::Firewall),
+        Step::Stop(2, End::Crash),
+        Step::Damage(2, Damage::Firewall),
+        Step::Start(2),
+    ];
+    holds_for(&[Target::Pod(1), Target::Pod(2)], Mesh::default(), steps);
+}
+
+#[test]
+fn exit_holds_when_the_server_speaks_first() {
+    let steps = vec![
+        Step::Exit(1, Some(Exit { app: 0, namespace: None, via: vec![1] })),
+        Step::Attach(0, pod(2)),
+        Step::Forget(1),
+        Step::Forget(2),
+        Step::Restart(2, End::PowerCut),
+    ];
+    holds(Mesh { partners: true, ..Mesh::default() }, steps);
+}
+
+#[test]
+fn denial_holds_through_a_service_that_masquerades() {
+    let deny = TierPolicy {
+        is_baseline: false,
+        priority: 0,
+        subject: Pods(None, Some(1)),
+        is_egress: false,
+        rules: [(Action::Deny, TierPeer::Pods(Pods(None, Some(0)))); 2],
+    };
+    let steps = vec![
+        Step::Attach(0, pod(1)),
+        Step::Attach(1, Pod { app: 1, ..pod(2) }),
+        Step::Forget(1),
+        Step::Tier(1, 0, Some(deny)),
+        Step::Tier(1, 0, Some(TierPolicy { is_baseline: true, ..deny })),
+    ];
+    let mesh = Mesh { services: true, tiers: true, ..Mesh::default() };
+    holds_for(&[Target::Service(1), Target::NodePort(1)], mesh, steps);
+}
+
+#[test]
+fn closed_gateway_keeps_another_lan_from_its_own_programs() {
+    let routes = [EDGE, 3].map(|host| Step::Route(host, Some(Mode::Masquerade)));
+    holds(Mesh::default(), [[Step::Join(0, pod(EDGE)), Step::Expose(EDGE, true)], routes].concat());
+}
