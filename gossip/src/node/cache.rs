@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, ops::Bound};
 
 use weft_crypto::PeerName;
 
+use super::missed::Missed;
 use crate::{
     Time, codec,
     ipam::AllocatorRecord,
@@ -49,19 +50,24 @@ impl PeerCache {
     }
 
     /// Returns the next write, if it is due.
-    pub(super) fn poll_write(&mut self, store: &Store, now: Time) -> Option<Vec<u8>> {
+    pub(super) fn poll_write(
+        &mut self,
+        store: &Store,
+        missed: &Missed,
+        now: Time,
+    ) -> Option<Vec<u8>> {
         if !std::mem::take(&mut self.is_due) {
             return None;
         }
-        let changed = self.take_unsaved(store, MAX_CACHE_WRITE);
+        let changed = self.take_unsaved(store, missed, MAX_CACHE_WRITE);
         self.write_at = (!self.unsaved.is_empty()).then_some(now + CACHE_PAUSE);
         changed
     }
 
     /// Returns a write with all unsaved records.
-    pub(super) fn flush(&mut self, store: &Store) -> Option<Vec<u8>> {
+    pub(super) fn flush(&mut self, store: &Store, missed: &Missed) -> Option<Vec<u8>> {
         self.write_at = None;
-        self.take_unsaved(store, usize::MAX)
+        self.take_unsaved(store, missed, usize::MAX)
     }
 
     /// Forgets all changes, because the records came from the disk.
@@ -70,13 +76,14 @@ impl PeerCache {
         self.unsaved.clear();
     }
 
-    fn take_unsaved(&mut self, store: &Store, limit: usize) -> Option<Vec<u8>> {
+    fn take_unsaved(&mut self, store: &Store, missed: &Missed, limit: usize) -> Option<Vec<u8>> {
         let (mut records, mut bytes) = (Vec::new(), 0);
         while bytes < limit
             && let Some((origin, key)) = self.next_unsaved()
         {
             // Its origin may have been dropped since.
-            if let Some(record) = store.get(origin, &key) {
+            if let Some(record) = store.get(origin, &key).and_then(|stored| missed.in_force(stored))
+            {
                 bytes += record.size();
                 records.push(record.signed().clone());
             }

@@ -257,7 +257,7 @@ impl Node {
         if record.key().kind.is_permanent() {
             self.own.add_permanent(Arc::clone(&record));
         }
-        self.apply_or_hold(&record, sender, now);
+        self.apply_or_hold(&record, held, sender, now);
         Ok((record, true))
     }
 

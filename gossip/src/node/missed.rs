@@ -21,7 +21,8 @@ use crate::{
 /// The records that are held back. Invariant: `until` is set exactly if there are any.
 #[derive(Debug, Default)]
 pub(super) struct Missed {
-    held: BTreeMap<PeerName, BTreeSet<Key>>,
+    /// Their keys, each with the version that is still in force.
+    held: BTreeMap<PeerName, BTreeMap<Key, Option<Arc<Record>>>>,
     /// The neighbours that have sent such records while their links were behind.
     senders: BTreeSet<PeerName>,
     /// The held records that must be pushed on, each with the neighbour that sent it.
@@ -59,6 +60,12 @@ impl Missed {
         self.held.contains_key(&origin)
     }
 
+    /// Returns the version of a stored record that is in force. A restart must not apply a part of the held ones.
+    pub(super) fn in_force<'a>(&'a self, stored: &'a Arc<Record>) -> Option<&'a Arc<Record>> {
+        let earlier = self.held.get(&stored.origin()).and_then(|keys| keys.get(stored.key()));
+        earlier.map_or(Some(stored), Option::as_ref)
+    }
+
     /// Counts a new record, of this node or of another one.
     pub(super) fn note_change(&mut self, record: &Record) {
         self.changes += u64::from(decides_verdicts(record));
@@ -67,7 +74,7 @@ impl Missed {
     /// Postpones the push of a record if it is held. Returns whether it is.
     pub(super) fn postpone_push(&mut self, record: &Record, source: Option<PeerName>) -> bool {
         let (origin, key) = (record.origin(), record.key());
-        let is_held = self.held.get(&origin).is_some_and(|keys| keys.contains(key));
+        let is_held = self.held.get(&origin).is_some_and(|keys| keys.contains_key(key));
         if is_held {
             self.unsent.insert((origin, key.clone()), source);
         }
@@ -85,6 +92,7 @@ impl Node {
     pub(super) fn apply_or_hold(
         &mut self,
         record: &Arc<Record>,
+        replaced: Option<Arc<Record>>,
         from: Option<PeerName>,
         now: Time,
     ) {
@@ -96,7 +104,12 @@ impl Node {
         if !must_wait || !decides_verdicts(record) {
             return self.apply_stored(record, now);
         }
-        self.missed.held.entry(record.origin()).or_default().insert(record.key().clone());
+        self.missed
+            .held
+            .entry(record.origin())
+            .or_default()
+            .entry(record.key().clone())
+            .or_insert(replaced);
         self.missed.until.get_or_insert(now + MAX_HOLD);
         if let Some(sender) = sender.filter(|sender| self.missed.senders.insert(*sender)) {
             self.compare_unless_done(sender);
@@ -128,7 +141,7 @@ impl Node {
         let Missed { held, senders, mut unsent, .. } = std::mem::replace(&mut self.missed, next);
         senders.into_iter().for_each(|sender| self.mark_current(sender));
         for (origin, keys) in held {
-            for key in keys {
+            for key in keys.into_keys() {
                 // The origin may have lost its membership or its right since.
                 let Some(record) = self.store.get(origin, &key).cloned() else { continue };
                 self.apply_stored(&record, now);

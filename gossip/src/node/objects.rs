@@ -244,12 +244,12 @@ impl Node {
     /// pass all to [`Self::restore_peer_records`] after a restart. Nothing depends on them, except what a node knows if it
     /// starts alone.
     pub fn poll_peer_records(&mut self, now: Time) -> Option<Vec<u8>> {
-        self.cache.poll_write(&self.store, now)
+        self.cache.poll_write(&self.store, &self.missed, now)
     }
 
     /// Returns all changed records that were not saved, because the node is about to stop.
     pub fn unsaved_peer_records(&mut self) -> Option<Vec<u8>> {
-        self.cache.flush(&self.store)
+        self.cache.flush(&self.store, &self.missed)
     }
 
     /// Returns all records of other nodes that a restarted node needs. They replace what [`Self::poll_peer_records`] has
@@ -259,6 +259,7 @@ impl Node {
         let records = others.flat_map(|(_, origin)| origin.records());
         let records: Vec<_> = records
             .filter(|record| is_cached(record))
+            .filter_map(|record| self.missed.in_force(record))
             .map(|record| record.signed().clone())
             .collect();
         codec::encode(&records)
