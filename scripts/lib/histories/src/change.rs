@@ -65,7 +65,7 @@ impl Change {
         {
             return Some(Exemption::OutdatedRules);
         }
-        let is_open = flow.from == Sender::Device && !self.after.has_guarded_end(flow, host);
+        let is_open = flow.from == Sender::Device && !self.after.is_guarded(flow, host, false);
         (is_open && self.lifts_rules(host)).then_some(Exemption::ExposedWithoutRules)
     }
 

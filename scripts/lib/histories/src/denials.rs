@@ -90,12 +90,20 @@ impl Model {
 
     /// Returns whether a flow has a Pod on a host to which a policy or an isolated network applies.
     pub(crate) fn has_guarded_end(&self, flow: Flow, host: Host) -> bool {
-        let ends =
-            self.sending_pod(flow).into_iter().chain(self.receiver(flow).map(|(_, pod)| pod));
-        ends.filter(|pod| pod.host == host).any(|pod| {
-            pod.networks != 0
-                || self.policies_of(pod).next().is_some()
-                || self.view(host).tiers.values().any(|policy| policy.subject.has(pod))
-        })
+        self.is_guarded(flow, host, false) || self.is_guarded(flow, host, true)
+    }
+
+    /// Returns whether one applies in the direction of the flow's requests, or in that of its replies.
+    pub(crate) fn is_guarded(&self, flow: Flow, host: Host, for_replies: bool) -> bool {
+        let sender = self.sending_pod(flow).map(|pod| (pod, !for_replies));
+        let receiver = self.receiver(flow).map(|(_, pod)| (pod, for_replies));
+        sender.into_iter().chain(receiver).filter(|(pod, _)| pod.host == host).any(
+            |(pod, is_egress)| {
+                let mut tiers = self.view(host).tiers.values();
+                pod.networks != 0
+                    || self.policies_of(pod).any(|policy| policy.is_egress == is_egress)
+                    || tiers.any(|policy| policy.is_egress == is_egress && policy.subject.has(pod))
+            },
+        )
     }
 }

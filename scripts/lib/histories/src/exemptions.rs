@@ -24,7 +24,7 @@ exemptions! {
         NewAlias,
         /// Only its tracking entry has the translation of a connection, and shows which end has opened it.
         LostTracking,
-        /// A flow pauses while a host on its way is stopped, damaged or cut off. It must work again after the step.
+        /// A flow pauses while a host on its way is stopped, damaged or cut off. It must work again afterwards.
         HostOnTheWay,
         /// The operator's limit leaves a host too few connections, or a question of the player would evict one.
         ConnectionLimit,
@@ -34,7 +34,7 @@ exemptions! {
     "another design could remove" {
         /// Other software loads Weft's rules of an earlier day, which admit what was allowed then.
         OutdatedRules,
-        /// Without nftables, a host that is not exposed admits a LAN, except to Pods that a policy applies to.
+        /// Without nftables, a host that is not exposed admits a LAN, except to Pods that are isolated for ingress.
         ExposedWithoutRules,
         /// Without nftables, a host forwards between its other networks.
         RouterWithoutRules,

@@ -113,7 +113,7 @@ impl Model {
         if let Target::ClosedGateway(gateway) = flow.to {
             denied_at.insert(gateway);
         }
-        let is_closed = |end: &Host| self.lacks_rules(*end) && self.has_guarded_end(flow, *end);
+        let is_closed = |end: &Host| self.lacks_rules(*end) && self.is_guarded(flow, *end, false);
         denied_at.extend(HOSTS.into_iter().filter(is_closed));
         let is_secret = |uplink: &Host| match flow.to {
             _ if self.mesh.trusted && *uplink != EDGE => false,
@@ -145,6 +145,12 @@ impl Model {
             _ if !self.limits(flow).denied_at.is_empty() => Fate::Lost,
             _ if self.denials(flow) != [None; 2] => Fate::Lost,
             Target::ClosedGateway(_) => Fate::Lost,
+            _ if self.lacks_rules(host)
+                && self.hosts_of(flow).len() == 1
+                && self.is_guarded(flow, host, true) =>
+            {
+                Fate::Unspecified(Exemption::HostOnTheWay)
+            }
             _ if self.lacks_rules(host) && self.is_translated_at_entry(flow) => {
                 Fate::Unspecified(Exemption::Untranslated)
             }
