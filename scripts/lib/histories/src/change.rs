@@ -50,7 +50,11 @@ impl Change {
     fn lasting_limits(&self, flow: Flow) -> Limits {
         let mut limits = self.after.limits(flow);
         if self.old_flows.contains(&flow) {
-            let old = self.before.limits(flow);
+            let old = match self.step {
+                // A daemon first restores the rules that it last knew, which ends the closure after a flush.
+                Step::Start(_) => self.before.with_rules().limits(flow),
+                _ => self.before.limits(flow),
+            };
             let is_new_server =
                 self.before.receiver(flow).is_none() && matches!(flow.to, Target::Port(_));
             limits.denied_at.retain(|host| is_new_server || old.denied_at.contains(host));

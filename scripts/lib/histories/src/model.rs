@@ -103,6 +103,13 @@ impl Model {
         self.away(host).is_some_and(|away| away.lacks_rules)
     }
 
+    /// Returns the same state without such a loss.
+    pub(crate) fn with_rules(&self) -> Self {
+        let mut model = self.clone();
+        model.away.iter_mut().for_each(|away| away.lacks_rules = false);
+        model
+    }
+
     /// Returns whether a host is a member that reaches the others.
     pub fn is_present(&self, host: Host) -> bool {
         self.members.contains(&host) && self.away(host).is_none()
