@@ -1,7 +1,7 @@
 //! Networks outside the mesh: gateways at sites, exits to the Internet, and Pods with further addresses.
 
-mod datagrams;
 mod claims;
+mod datagrams;
 mod dropped;
 mod exits;
 mod guards;
