@@ -30,6 +30,9 @@ const CHAIN_TIME: Duration = Duration::from_secs(10);
 /// The interval at which the latches are set again, in case other software has deleted one.
 const RENEWAL: Duration = Duration::from_secs(60);
 
+/// A program has at most 4,096 instructions, and needs two for each sender.
+const MAX_SENDERS: usize = 2000;
+
 /// The latches of an interface, for arriving and for leaving frames.
 type Pair = [Option<Latch>; 2];
 
@@ -73,6 +76,13 @@ impl Latches {
             senders.contains(&pod_number(port.mac))
                 || is_strict && !port.addresses.is_disjoint(&state.networks.exit_elsewhere)
         });
+        // The nodes of these Pods let their multicast go, and leave it to each receiver.
+        let all = state.cluster.mesh.iter().flat_map(|_| state.cluster.all_pods());
+        let confined =
+            all.filter(|pod| pod.is_confined()).filter_map(|pod| pod.mac.map(pod_number));
+        let refused =
+            BTreeSet::from_iter(senders.iter().copied().chain(confined).take(MAX_SENDERS));
+        let at_open_pods = (!refused.is_empty()).then(|| Latch::From(Arc::new(refused)));
         let others = (!senders.is_empty()).then_some(Latch::From(senders));
         let mut before = std::mem::take(&mut self.interfaces);
         let is_first = before.is_empty();
@@ -98,7 +108,7 @@ impl Latches {
                 .into_iter()
                 .any(|side| ruleset.restricts(port, side));
             let leaving = is_isolated.then_some(Latch::All);
-            want(name, [arriving, leaving.or_else(|| others.clone())], port.is_chained);
+            want(name, [arriving, leaving.or_else(|| at_open_pods.clone())], port.is_chained);
         }
         for name in [TAP_NAME, "weft-vxlan4", "weft-vxlan6", ROUTE_PORT] {
             want(name, [None, others.clone()], false);
