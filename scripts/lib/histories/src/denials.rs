@@ -93,7 +93,7 @@ impl Model {
         self.is_guarded(flow, host, false) || self.is_guarded(flow, host, true)
     }
 
-    /// Returns whether one applies in the direction of the flow's requests, or in that of its replies.
+    /// Returns whether one applies to the receiver of the flow's requests or replies, or to the egress of their sender.
     pub(crate) fn is_guarded(&self, flow: Flow, host: Host, for_replies: bool) -> bool {
         let sender = self.sending_pod(flow).map(|pod| (pod, !for_replies));
         let receiver = self.receiver(flow).map(|(_, pod)| (pod, for_replies));
@@ -101,8 +101,9 @@ impl Model {
             |(pod, is_egress)| {
                 let mut tiers = self.view(host).tiers.values();
                 pod.networks != 0
-                    || self.policies_of(pod).any(|policy| policy.is_egress == is_egress)
-                    || tiers.any(|policy| policy.is_egress == is_egress && policy.subject.has(pod))
+                    || self.policies_of(pod).any(|policy| policy.is_egress || !is_egress)
+                    || tiers
+                        .any(|policy| (policy.is_egress || !is_egress) && policy.subject.has(pod))
             },
         )
     }

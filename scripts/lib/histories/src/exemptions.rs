@@ -34,7 +34,7 @@ exemptions! {
     "another design could remove" {
         /// Other software loads Weft's rules of an earlier day, which admit what was allowed then.
         OutdatedRules,
-        /// Without nftables, a host that is not exposed admits a LAN, except to Pods that are isolated for ingress.
+        /// Without nftables, a host that is not exposed admits a LAN, except to isolated Pods.
         ExposedWithoutRules,
         /// Without nftables, a host forwards between its other networks.
         RouterWithoutRules,
