@@ -69,6 +69,10 @@ impl Change {
         {
             return Some(Exemption::OutdatedRules);
         }
+        if matches!(self.step, Step::Damage(on, Damage::Table(_) | Damage::BridgeFilter) if on == host)
+        {
+            return Some(Exemption::EditedRules);
+        }
         let is_open = flow.from == Sender::Device && !self.after.is_guarded(flow, host, false);
         (is_open && self.lifts_rules(host)).then_some(Exemption::ExposedWithoutRules)
     }

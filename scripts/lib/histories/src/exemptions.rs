@@ -34,6 +34,8 @@ exemptions! {
     "another design could remove" {
         /// Other software loads Weft's rules of an earlier day, which admit what was allowed then.
         OutdatedRules,
+        /// Other software deletes a single table or bypasses it, while that of the latches stays.
+        EditedRules,
         /// Without nftables, a host that is not exposed admits a LAN, except to isolated Pods.
         ExposedWithoutRules,
         /// Without nftables, a host forwards between its other networks.
