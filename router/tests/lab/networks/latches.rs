@@ -1,5 +1,7 @@
 //! Isolated Pods on a host that has lost its nftables tables.
 
+use std::sync::atomic::{AtomicU16, Ordering};
+
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -19,7 +21,10 @@ fn assert_latched(lab: &Lab, [from, to]: [&str; 2], address: &str) {
         let listing = lab.shell(1, "tc -s qdisc | grep -A1 clsact | grep -Po 'dropped \\K\\d+'");
         listing.lines().map(|count| count.parse::<u64>().expect("a number")).sum::<u64>()
     };
-    let [from, to] = [from, to].map(|namespace| Port::open(namespace, 5000));
+    // A child of another test may still hold an earlier socket.
+    static NEXT: AtomicU16 = AtomicU16::new(5000);
+    let number = NEXT.fetch_add(1, Ordering::Relaxed);
+    let [from, to] = [from, to].map(|namespace| Port::open(namespace, number));
     assert_dropped(&format!("a datagram to {address}"), drops, || {
         from.send(address);
         !to.senders().is_empty()
@@ -81,7 +86,7 @@ fn isolated_pod_neither_gets_nor_sends_anything_after_a_flush() {
 fn shaped_pod_is_latched_and_stays_shaped_beside_rules_that_replace_marks() {
     let lab = Lab::single("latchshape", &[]);
     let device = lab.lan(1, "device", &[["192.168.7.1/24", "192.168.7.50/24"]]);
-    let port = "protocols: [{udp: {destinationPort: {number: 5000}}}]";
+    let port = "protocols: [{udp: {destinationPort: {range: {start: 5000, end: 5999}}}}]";
     let rules = format!(
         "ingress: [{{action: Deny, from: [{{namespaces: {{}}}}], {port}}}], \
         egress: [{{action: Deny, to: [{{networks: [0.0.0.0/0]}}], {port}}}]"
