@@ -35,7 +35,17 @@ impl Model {
         let receiver = self.receiver(flow).map(|(_, pod)| pod);
         let open =
             receiver.filter(|pod| pod.networks == 0 && self.networks_of(flow.from, *pod) != 0);
+        let is_hidden =
+            |pod: &Pod| matches!(flow.to, Target::NodePort(_)) || self.is_published(flow, *pod);
+        let open = open.filter(|pod| !is_hidden(pod));
         [egress, ingress.or(open.map(|pod| pod.host))]
+    }
+
+    /// Returns whether a flow leaves the networks of one of its ends, because that Pod's host translates it.
+    fn is_published(&self, flow: Flow, pod: Pod) -> bool {
+        matches!(flow.to, Target::Port(_) | Target::Service(_) | Target::NodePort(_))
+            && pod.host == self.entry(flow)
+            && !pod.is_internal()
     }
 
     /// Returns the denials that hold whether or not a host has learned of the other end.
@@ -56,13 +66,14 @@ impl Model {
             }
             let leaves = server == Sender::Host(pod.host)
                 || !matches!(server, Sender::Pod(_)) && !pod.is_internal();
-            (leaves || is_member(pod, server))
+            (leaves || self.is_published(flow, pod) || is_member(pod, server))
                 && self.admits(pod, true, server)
                 && !self.denies_before_masquerading(flow)
         };
         let may_receive = |pod: Pod| {
-            let is_published = matches!(flow.to, Target::Port(_)) && !pod.is_internal();
-            (is_published || client == Sender::Host(pod.host) || is_member(pod, client))
+            (self.is_published(flow, pod)
+                || client == Sender::Host(pod.host)
+                || is_member(pod, client))
                 && self.admits(pod, false, client)
         };
         let egress = self.sending_pod(flow).filter(|pod| !may_send(*pod));
