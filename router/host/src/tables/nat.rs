@@ -8,7 +8,7 @@ use weft_desired::host::HostState;
 use weft_layout::rules::{FamilyWords, NAT};
 use weft_policy::nft::{Key, Table};
 
-use super::masquerade::masquerade;
+use super::masquerade::{leaving, masquerade};
 use crate::forwarding::Routers;
 
 /// Returns the part of the table for a host that has addresses in the mesh. With `rewrites`, rules may change the bytes
@@ -30,6 +30,15 @@ pub(crate) fn host_nat(
     if let Some(ports) = &host.published {
         super::published::add(&mut table, bridge, &addresses, ports, &host.siblings);
     }
+    // A new VPN takes the packets for the mesh until Weft's routing rules have moved. NAT would then forget a
+    // connection that has the bridge's address, such as one to a NodePort.
+    let strays = host.addresses.iter().map(|own| {
+        let ip = FamilyWords::of(own.addr()).ip;
+        let is_masqueraded =
+            format!("ct status snat ct direction original ct reply {ip} daddr {}", own.addr());
+        format!("{ip} daddr {} {is_masqueraded} oifname != \"lo\" counter drop", own.trunc())
+    });
+    leaving(&mut table, bridge).splice(1..1, strays);
     super::transit::add(&mut table, bridge, routers, host.has_services);
     table
 }
