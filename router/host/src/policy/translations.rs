@@ -29,12 +29,13 @@ use crate::tables::{ALIASES, aliases_in, port_maps, protocol};
 pub(super) struct Former {
     aliases: Vec<IpNet>,
     host: HostState,
+    exit_users: BTreeSet<IpAddr>,
 }
 
 impl Former {
     pub(super) fn new(host: &HostState, networks: &NetworkState) -> Self {
         let aliases = networks.gateway_to.iter().filter_map(|it| it.alias).collect();
-        Self { aliases, host: host.clone() }
+        Self { aliases, host: host.clone(), exit_users: networks.remote_exit_users.clone() }
     }
 
     /// Adds the translations of a table in the kernel. A firewall may have restored an old copy of it.
@@ -152,6 +153,7 @@ impl Translations<'_> {
             is_inside = [is_between(flow.source, flow.asked), is_between(flow.asked, flow.source)];
         }
         match is_inside {
+            [true, false] if has_other_source && self.is_of_former_user(flow) => true,
             [true, false] => {
                 let is_alias =
                     routes().filter_map(|it| it.alias).any(|alias| alias.contains(&flow.asked))
@@ -180,6 +182,14 @@ impl Translations<'_> {
             }
             [true, true] => false,
         }
+    }
+
+    /// Returns whether a flow belongs to a Pod whose exit this host no longer is. The server's packets would keep the
+    /// Pod's own host from translating it.
+    fn is_of_former_user(&self, flow: &Flow) -> bool {
+        self.former.exit_users.contains(&flow.source)
+            && !self.networks.remote_exit_users.contains(&flow.source)
+            && self.networks.departure(flow.source, flow.destination) == Departure::Usual
     }
 
     /// Returns whether a server has spoken first through an exit that the Pod no longer takes. The Pod's packets count as

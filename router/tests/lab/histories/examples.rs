@@ -3,7 +3,7 @@
 use weft_histories::world::{EDGE, Host};
 use weft_histories::{
     Action, Damage, End, Exit, Flow, History, Mesh, Mode, Namespace, Peer, Pod, Pods, Policy,
-    Sender, Step, Target, TierPeer, TierPolicy,
+    Sender, Software, Step, Target, TierPeer, TierPolicy, Vpn,
 };
 
 use crate::harness::Promise;
@@ -127,4 +127,25 @@ fn denial_holds_through_a_service_that_masquerades() {
 fn closed_gateway_keeps_another_lan_from_its_own_programs() {
     let routes = [EDGE, 3].map(|host| Step::Route(host, Some(Mode::Masquerade)));
     holds(Mesh::default(), [[Step::Join(0, pod(EDGE)), Step::Expose(EDGE, true)], routes].concat());
+}
+
+#[test]
+fn stream_with_a_partner_leaves_its_former_exit() {
+    let exit =
+        |via: &[Host]| Step::Exit(1, Some(Exit { app: 0, namespace: None, via: via.into() }));
+    let steps =
+        vec![exit(&[1]), Step::Attach(0, pod(2)), exit(&[2, 1]), exit(&[1]), Step::Exit(1, None)];
+    holds(Mesh { partners: true, ..Mesh::default() }, steps);
+}
+
+#[test]
+fn connection_to_a_node_port_survives_the_start_of_a_vpn() {
+    let vpn = |kind| Step::Software(2, Software::Vpn(kind));
+    let pods = [Step::Attach(0, pod(2)), Step::Attach(1, pod(1))];
+    let steps = pods.into_iter().chain([Some(Vpn::WgQuick), None, Some(Vpn::Tailscale)].map(vpn));
+    holds_for(
+        &[Target::NodePort(1)],
+        Mesh { services: true, bystanders: Some(2), ..Mesh::default() },
+        steps.collect(),
+    );
 }

@@ -134,6 +134,11 @@ pub(super) fn add(table: &mut Builder, bridge: &str, range: &IpNet, state: &Netw
         let pods = table.addresses("local_exit_users", &state.local_exit_users);
         let [outgoing, incoming] = flows(table, state, &pods, None);
         for (outgoing, incoming) in outgoing.iter().zip(incoming) {
+            // A stream that another node of the exit still delivers must not draw the Pod's packets back there.
+            let is_stray = format!(
+                "meta l4proto 17 ct mark & 0xff != {THROUGH_MESH:#x} {ip} daddr != @detour_users_{ip}"
+            );
+            table.rule(FORTH, format!("{incoming} {is_stray} counter drop"));
             table.rule(FORTH, format!("{incoming} {}", mark_flow(THROUGH_MESH)));
             table.rule(BACK, format!("{outgoing} {} {}", is_marked(THROUGH_MESH), divert()));
         }
