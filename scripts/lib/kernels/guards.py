@@ -42,7 +42,7 @@ def add_services(hosts: Hosts) -> None:
 def ipvs(hosts: Hosts) -> None:
     """Applies one policy after the other. Each allows the connections through all Services, or none."""
     add_services(hosts)
-    to_pods = [{"to": [{"podSelector": {}}]}]
+    to_pods: list[object] = [{"to": [{"podSelector": {}}]}]
     verdicts = [
         (policy("p", "default", {}, [{}], to_pods), True), (policy("p", "default", {}, [{}], []), False),
         (policy("p", "default", {}, [], to_pods), False), (admin("egress", {"to": [{"nodes": {}}]}), True),
