@@ -42,7 +42,12 @@ impl Hosts {
             return self.start_container(host);
         }
         let mut twins = self.twins.borrow_mut();
-        let Twins { host, twin, .. } = twins.as_mut().expect("the host has bystanders");
+        let Twins { host, twin, expected } = twins.as_mut().expect("the host has bystanders");
+        if matches!(software, Software::Vpn(Some(_))) {
+            // Between two VPNs, both hosts have none.
+            twin.start(Software::Vpn(None));
+            expected.get_mut().extend(twin.probe());
+        }
         [host, twin].into_iter().for_each(|site| site.start(software));
         Ok(())
     }
