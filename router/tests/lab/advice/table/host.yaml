@@ -132,5 +132,5 @@
 - code: host-limited
   provoke: |
     pod a; tc qdisc add dev $(ls /proc/sys/net/ipv4/conf | grep ^wv) ingress
-    echo '{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: closed}, spec: {podSelector: {}}}' | weft policy apply -f -
+    policy closed | signed policy apply -f -
   follow: [{run: 1}]
