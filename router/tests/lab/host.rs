@@ -32,16 +32,17 @@ fn daemon_starts_although_sysctls_are_read_only_as_in_a_container() {
 #[test]
 fn missing_kernel_module_is_loaded_for_the_own_bridge_alone() {
     let lab = Lab::up("module", 1);
-    // Without the module, this directory does not exist. A stand-in for `modprobe` makes it appear again.
+    // Without the module, these settings do not exist. A stand-in for `modprobe` makes them appear again.
     let settings = "/proc/sys/net/bridge";
     let bin = lab.dir().join("bin");
     std::fs::create_dir(&bin).expect("the lab's directory can be written");
-    let script = format!("#!/bin/sh\n[ \"$*\" = br_netfilter ] && umount {settings}\n");
+    let script = format!("#!/bin/sh\n[ \"$*\" = br_netfilter ] && ln -s $(dirname $0)/real/* {settings}\n");
     std::fs::write(bin.join("modprobe"), script).expect("the directory can be written");
     std::fs::write(bin.join("dockerd"), "#!/bin/sh\necho Docker version 28.0.0\n")
         .expect("the directory can be written");
     let script = format!(
-        "chmod +x {0}/*; mount -t tmpfs none {settings}; export PATH={0}:$PATH",
+        "chmod +x {0}/*; mkdir {0}/real; mount --bind {settings} {0}/real
+        mount -t tmpfs none {settings}; export PATH={0}:$PATH",
         bin.display()
     );
     let _daemon = launch_after(&lab, &script);

@@ -59,7 +59,7 @@ fn late_packet_does_not_leave_the_host_with_the_address_of_a_pod() {
     let (client, _server) = connect(&lab.pod_namespace(1, "a"), &lab.namespace(2), "10.99.0.2");
     lab.shell(1, "conntrack -D -p tcp --dport 80");
     drop(client);
-    let dropped = || lab.shell(1, "nft list chain inet weft_nat untranslated");
+    let dropped = || lab.shell(1, "nft list chain inet weft_nat untranslated | grep exempt");
     eventually("a dropped FIN", PATIENCE, || match dropped() {
         rules if rules.contains("counter packets 0 ") => Err(rules),
         _ => Ok(()),
