@@ -36,7 +36,8 @@ fn missing_kernel_module_is_loaded_for_the_own_bridge_alone() {
     let settings = "/proc/sys/net/bridge";
     let bin = lab.dir().join("bin");
     std::fs::create_dir(&bin).expect("the lab's directory can be written");
-    let script = format!("#!/bin/sh\n[ \"$*\" = br_netfilter ] && ln -s $(dirname $0)/real/* {settings}\n");
+    let script =
+        format!("#!/bin/sh\n[ \"$*\" = br_netfilter ] && ln -s $(dirname $0)/real/* {settings}\n");
     std::fs::write(bin.join("modprobe"), script).expect("the directory can be written");
     std::fs::write(bin.join("dockerd"), "#!/bin/sh\necho Docker version 28.0.0\n")
         .expect("the directory can be written");

@@ -55,7 +55,7 @@ fn routes_of_a_router_cost_no_memory_and_leave_its_private_ones_in_force() {
     let (lab, _server) = site("manyroutes");
     lab.pod(2, "a");
     let await_route = |to: &str, text| {
-        crate::waits::await_text(text, || lab.shell(2, &format!("ip route get {to}")))
+        crate::waits::await_text(text, || lab.shell(2, &format!("ip route get {to} 2>&1 || true")))
     };
     await_route("192.168.1.130", "dev weft");
     let peak = || {
@@ -154,7 +154,7 @@ fn longer_route_wins_only_while_all_packets_would_take_it() {
     let (lab, _server) = site("ownlonger");
     lab.pod(2, "a");
     let await_route = |to: &str, text| {
-        crate::waits::await_text(text, || lab.shell(2, &format!("ip route get {to}")))
+        crate::waits::await_text(text, || lab.shell(2, &format!("ip route get {to} 2>&1 || true")))
     };
     lab.shell(
         2,
@@ -182,7 +182,7 @@ fn marks_of_a_router_with_several_uplinks_take_nothing_from_the_mesh() {
     );
     await_answer(&pod, "192.168.1.50", "nas", "192.168.1.2");
     let await_route = |to: &str, text| {
-        crate::waits::await_text(text, || lab.shell(2, &format!("ip route get {to}")))
+        crate::waits::await_text(text, || lab.shell(2, &format!("ip route get {to} 2>&1 || true")))
     };
     for packet in [
         &format!("{address} mark 0x100"),
