@@ -53,9 +53,24 @@ fn pass_reset(ether_type: u32, header_length: u32, protocol_offset: u32) -> [Ins
     ]
 }
 
+/// The instructions that pass ARP and neighbour discovery. The host would otherwise queue packets that no rule has seen,
+/// and deliver them after the repair.
+const PASS_NEIGHBOURS: [Instruction; 9] = [
+    (HALF, 0, 0, 12),
+    (EQUALS, 6, 0, 0x0806),
+    (EQUALS, 0, 6, 0x86dd),
+    (BYTE, 0, 0, 20),
+    (EQUALS, 0, 4, 58),
+    (BYTE, 0, 0, 54),
+    (EQUALS, 1, 0, 135),
+    (EQUALS, 0, 1, 136),
+    CONTINUE,
+];
+
 impl Latch {
     fn instructions(&self) -> Vec<Instruction> {
-        let pass_marked = |bits| vec![MARK, (HAS_BITS, 0, 1, bits), CONTINUE];
+        let pass_marked =
+            |bits| [&[MARK, (HAS_BITS, 0, 1, bits), CONTINUE][..], &PASS_NEIGHBOURS].concat();
         let at_port = || {
             [&pass_marked(PASSED)[..], &pass_reset(0x0800, 20, 9), &pass_reset(0x86dd, 40, 6)]
                 .concat()

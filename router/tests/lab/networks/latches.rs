@@ -50,7 +50,11 @@ fn isolated_pod_neither_gets_nor_sends_anything_after_a_flush() {
     lab.ok(["kill", "1", "-9"]);
     lab.shell(1, "nft flush ruleset");
     let (near, addresses) = &others[0];
-    own.iter().for_each(|address| assert_latched(&lab, [near, &closed], address));
+    shell(near, "ip neighbour flush all");
+    for address in &own {
+        assert_latched(&lab, [near, &closed], address);
+        crate::waits::await_text("lladdr", || shell(near, &format!("ip neighbour show {address}")));
+    }
     addresses.iter().for_each(|address| assert_latched(&lab, [&closed, near], address));
     assert_latched(&lab, [near, &closed], "10.47.255.255");
     let mac = shell(
