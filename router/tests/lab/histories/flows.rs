@@ -154,8 +154,8 @@ impl Server {
         });
     }
 
-    /// Answers the waiting requests, and adds them to `arrived`.
-    pub(super) fn serve(&mut self, arrived: &mut Vec<Message>) {
+    /// Answers the waiting requests, and adds them to `arrived`. The datagrams of `muted` flows get no echo.
+    pub(super) fn serve(&mut self, arrived: &mut Vec<Message>, muted: &[u32]) {
         let mut buffer = [0; COPIES * Message::LEN];
         let mut echo = |request: &[u8], client: SocketAddr| {
             let message = Message::decode(request).map(|it| Message { seen: client.ip(), ..it });
@@ -164,7 +164,9 @@ impl Server {
         };
         while let Ok((len, client)) = self.datagrams.recv_from(&mut buffer) {
             let echo = echo(&buffer[..len], client);
-            if self.listener.is_some() {
+            let is_muted =
+                Message::decode(&echo).is_some_and(|message| muted.contains(&message.flow));
+            if self.listener.is_some() && !is_muted {
                 let _ = self.datagrams.send_to(&echo, client);
             }
         }

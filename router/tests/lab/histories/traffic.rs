@@ -103,6 +103,9 @@ pub(super) struct Traffic {
     pub(super) addresses: BTreeMap<Machine, Vec<IpAddr>>,
     pub(super) flows: BTreeMap<u32, Watched>,
     last_flow: u32,
+    /// The denied flows that an exemption lets pass in this step. An echo after the repair would open an allowed flow in
+    /// the other direction.
+    muted: Vec<u32>,
     pub(super) queries: BTreeMap<(Host, Name), Query>,
     pub(super) tick: u32,
     /// The tick at which the last step was in force everywhere.
@@ -141,7 +144,7 @@ impl Traffic {
         self.watch_uplinks(wire);
         let mut arrived = Vec::new();
         for server in self.machines.values_mut().flat_map(|(_, servers)| servers) {
-            server.serve(&mut arrived);
+            server.serve(&mut arrived, &self.muted);
             if self.tick.is_multiple_of(PERIOD) {
                 server.speak();
             }
@@ -239,7 +242,9 @@ impl Traffic {
                     .skips_if(flow.to.is_service() && change.after.entry(*flow) == host)
             });
         }
-        for watched in self.flows.values_mut() {
+        self.muted.clear();
+        for (number, watched) in &mut self.flows {
+            self.muted.extend(change.excuses_denial(watched.flow).then_some(*number));
             let (flow, is_young) = (watched.flow, self.tick < watched.kept_since + YOUTH);
             watched.limit(change.limits(flow), self.tick);
             watched.is_steady = watched.kept.is_some() && change.is_steady(flow);

@@ -63,6 +63,16 @@ impl Change {
         limits
     }
 
+    /// Returns whether an exemption lets a host admit a flow that it denies after the step.
+    pub fn excuses_denial(&self, flow: Flow) -> bool {
+        let mut denials = self
+            .lasting_limits(flow)
+            .denied_at
+            .into_iter()
+            .chain(self.after.denials(flow).into_iter().flatten());
+        denials.any(|host| self.may_admit(flow, host).is_some())
+    }
+
     fn may_admit(&self, flow: Flow, host: Host) -> Option<Exemption> {
         if self.step == Step::Damage(host, Damage::SavedRules)
             && self.before.has_outdated_copy(host)
