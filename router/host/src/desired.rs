@@ -77,7 +77,7 @@ pub struct DesiredHost {
     /// Whether the bridge has lacked the options for connection tracking, and its flows have not been adapted since.
     was_unfiltered: bool,
     /// Whether the host's rules wait for the policies. Those of an earlier daemon may not confine forwarding.
-    awaits_tables: bool,
+    pub(crate) awaits_tables: bool,
     networks: NetworkRoutes,
     /// The error of the last update of these routes, if it failed.
     networks_failure: Option<Diagnosis>,

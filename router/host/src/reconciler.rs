@@ -162,7 +162,7 @@ async fn run(
                 let delay = match request {
                     // Nothing waits for ports, and a new Pod's port does not exist yet.
                     HostRequest::Ports(_) | HostRequest::Check => DEBOUNCE,
-                    HostRequest::Confirm(_) if !desired.awaits_forwarding() => TICK,
+                    HostRequest::Confirm(_) if !desired.awaits_tables => TICK,
                     _ => Duration::ZERO,
                 };
                 round_at = round_at.min(Instant::now() + delay);
