@@ -1,7 +1,7 @@
 //! The marks of packets and connections. Decision 55 compares them with those of other software.
 //!
 //! Other software copies marks between a packet and its connection, so each bit means the same in both. The lowest byte
-//! describes the connection. The upper half is the way of one packet, which the rules choose anew for each.
+//! describes the connection. The upper half selects a routing table, and the rules set it for each packet.
 
 /// The lowest byte for connections between Nodes that take the mesh.
 pub const BETWEEN_NODES: u32 = 0x20;

@@ -76,7 +76,7 @@ impl Latches {
             senders.contains(&pod_number(port.mac))
                 || is_strict && !port.addresses.is_disjoint(&state.networks.exit_elsewhere)
         });
-        // The nodes of these Pods let their multicast go, and leave it to each receiver.
+        // The nodes of these Pods do not filter their multicast, so each receiver must.
         let all = state.cluster.mesh.iter().flat_map(|_| state.cluster.all_pods());
         let confined =
             all.filter(|pod| pod.is_confined()).filter_map(|pod| pod.mac.map(pod_number));

@@ -4,7 +4,7 @@ use weft_api::diagnosis::Diagnosis;
 
 use crate::netfilter::transaction::{NftError, nft};
 
-/// What rules may do in this kernel. Weft assumes everything until the kernel refuses a change.
+/// The actions that this kernel allows in rules. Weft assumes all of them until the kernel refuses a change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Abilities {
     /// Reset TCP connections.

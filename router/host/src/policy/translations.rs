@@ -119,7 +119,7 @@ impl Translations<'_> {
         Some(if is_forwarded { Ending::Drain } else { Ending::Delete })
     }
 
-    /// Returns whether a client has connected to a Pod before that got its exit. No handshake comes in through an exit.
+    /// Returns whether an inbound TCP connection is older than its Pod's exit. No handshake comes in through an exit.
     pub(super) fn predates_exit(&self, flow: &Flow) -> bool {
         matches!(flow.payload, Payload::Port(Protocol::Tcp, _))
             && !flow.lacks_start

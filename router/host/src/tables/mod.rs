@@ -4,8 +4,8 @@
 //! | module | content |
 //! |---|---|
 //! | `nat` | the table that translates the addresses of Pods |
-//! | `masquerade`, `published`, `queries` | its rules for traffic that leaves the mesh, for published ports, and for DNS queries |
-//! | `transit` | its rules for forwarded packets that have nothing to do with the mesh |
+//! | `masquerade`, `published`, `queries` | the rules for traffic that leaves the mesh, for published ports, and for DNS queries |
+//! | `transit` | the rules for forwarded packets that have nothing to do with the mesh |
 //! | `latch` | the table that opens the latches |
 //! | `networks` | the rules for networks outside the mesh, and for exits |
 //! | `plain_routes` | the table that carries packets between nodes over plain routes |

@@ -57,7 +57,7 @@ fn flows(
     })
 }
 
-/// Keeps flows off the host's own uplink. Connection tracking takes whoever speaks first for the client, so a reply may
+/// Keeps flows off the host's own uplink. Connection tracking takes the first sender for the client, so a reply may
 /// leave directly only if its request was seen on another interface.
 fn guard(table: &mut Builder, bridge: &str, [outgoing, incoming]: &[Vec<String>; 2]) {
     let mark = |kind: &str| format!("{kind} mark set {kind} mark | {FROM_OUTSIDE:#x}");
