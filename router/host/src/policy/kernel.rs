@@ -1,51 +1,35 @@
-//! The tables in the kernel: how they follow the desired state, and whether they are still in force.
+//! The order in which tables, tracked flows and latches follow the desired state.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod inspection;
+mod routed;
+
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-use tracing::{debug, info, warn};
-use weft_api::diagnosis::Diagnosis;
-use weft_api::publish::PortProtocol;
-use weft_desired::host::HostState;
+use tracing::{info, warn};
 use weft_desired::networks::NetworkState;
 use weft_desired::policy::{Basis, InForce, PolicyState};
-use weft_layout::marks::FROM_OUTSIDE;
 use weft_layout::rules::{FORMER, LATCH, NAT, NETWORKS, PLAIN_ROUTES, VXLAN};
-use weft_policy::nft::{
-    self, Key, POLICIES, PORTS, Port, Selections, TableId, Tightening, Transaction, pod_number,
-};
+use weft_policy::nft::{POLICIES, PORTS, Port, Selections, TableId, Tightening, Transaction};
 
-use super::abilities::{Abilities, without_rewrites};
-use super::cuts::{cut_flows, own_addresses, vacated};
-use super::step::{Installed, NatParts, Rules, Step, external};
-use super::store::{Store, Wanted};
-use super::translations::{Former, Translations};
+use super::abilities::Abilities;
+use super::cuts::{cut_flows, vacated};
+use super::step::{Installed, NatParts, Rules, Step};
+use super::store::Store;
 use super::{Options, PolicyError};
 use crate::bridge_filter;
-use crate::examine::has_rules;
-use crate::forwarding::{Forwarding, Routers};
+use crate::forwarding::Forwarding;
 use crate::latches::Latches;
-use crate::netfilter::compare::{self, Counts};
 use crate::netfilter::conntrack::Conntrack;
 use crate::netfilter::netlink::Netfilter;
 use crate::netfilter::transaction::{self, NftError};
-use crate::sysctl::{ignore_routers, is_rp_filter_strict, route_loopback};
-use crate::tables::{latch, networks};
+use crate::sysctl::is_rp_filter_strict;
+use crate::tables::latch;
+pub(super) use inspection::Damage;
 
 /// All tables except that for plain routes.
 const TABLES: [&TableId; 6] = [&POLICIES, &PORTS, &NAT, &VXLAN, &NETWORKS, &LATCH];
-
-/// A change by other software that breaks the enforcement of policies, as text for the operator.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Damage {
-    /// A table differs from its installed content, so a transaction has changed it.
-    #[error("{0}")]
-    Table(String),
-    /// A sysctl has another value, or the check of a Pod has failed.
-    #[error("{0}")]
-    Other(String),
-}
 
 /// The tables, as far as this daemon knows them.
 #[derive(Debug, Default)]
@@ -193,35 +177,6 @@ impl Kernel {
         Ok(InForce { isolated_pods })
     }
 
-    /// Returns the tables for routed packets, if they differ for this state. They change with the policies, because a Pod
-    /// must not start before the rules of its exit.
-    fn routed_tables(&mut self, state: &PolicyState) -> Vec<Wanted> {
-        let (known, external) = (self.networks.take(), external(state));
-        if known.as_ref() == Some(&state.networks) && external == self.nat.external {
-            return Vec::new();
-        }
-        // The new rules would let streams into a LAN that were tracked without a translation while it was down.
-        if known.is_some_and(|known| known.gateway_to != state.networks.gateway_to) {
-            let former = self.store.former.clone();
-            (self.networks, self.may_have_stale_flows) = (Some(state.networks.clone()), true);
-            self.end_stale_flows();
-            (self.networks, self.store.former) = (None, former);
-        }
-        let Options { bridge, ranges, .. } = &self.options;
-        let [guards, translations] =
-            networks(bridge, ranges, &state.networks, self.abilities.rewrites);
-        (self.nat.networks, self.nat.external, self.may_have_stale_flows) =
-            (translations, external, true);
-        [(&NETWORKS, guards)].into_iter().chain(self.nat_table()).collect()
-    }
-
-    /// Returns the table of translations, unless that of an earlier daemon must stay until the host's state is known.
-    fn nat_table(&self) -> Option<Wanted> {
-        let is_inherited =
-            self.nat.host.is_none() && self.store.exists(&NAT).is_none() && has_rules(&NAT);
-        (!is_inherited).then(|| (&NAT, self.rules().nat(&self.nat)))
-    }
-
     /// Updates the latches. The rules that open them come first and go last.
     fn update_latches(&mut self) -> Result<(), NftError> {
         let Some(Installed { state, ruleset, .. }) = &self.installed else { return Ok(()) };
@@ -245,103 +200,6 @@ impl Kernel {
     pub(super) fn apply_latches(&mut self, hurry: bool) {
         if self.store.exists(&LATCH) == Some(true) || !self.latches.are_wanted() {
             if hurry { self.latches.hurry() } else { self.latches.apply() }
-        }
-    }
-
-    /// Returns the warnings about features in use that this kernel does not allow.
-    pub(super) fn limits(&self) -> impl Iterator<Item = Diagnosis> {
-        let networks = self.networks.as_ref().filter(|_| !self.abilities.rewrites);
-        let is_stranded = networks
-            .is_some_and(|state| !state.served.is_empty() && !state.without_gateway.is_empty());
-        let effect = "Pods without a default gateway do not reach the networks of this host";
-        self.latches
-            .failure
-            .clone()
-            .into_iter()
-            .chain(is_stranded.then(|| without_rewrites(effect)))
-    }
-
-    /// Installs the translations that a host in this state needs, and the limits of its forwarding. Returns false if they
-    /// must wait for the first policies, which replace all tables of an earlier daemon at once.
-    pub(super) fn configure_host(
-        &mut self,
-        host: &HostState,
-        routers: &Routers,
-    ) -> Result<bool, PolicyError> {
-        let before = self.nat.host.replace((host.clone(), routers.clone()));
-        if self.has_inherited_rules() && self.store.exists(&NAT).is_none() && has_rules(&NAT) {
-            return Ok(false);
-        }
-        if let Err(error) = self.store.commit(None, self.nat_table().as_slice()) {
-            self.nat.host = before;
-            return if self.learn_abilities() {
-                self.configure_host(host, routers)
-            } else {
-                Err(error.into())
-            };
-        }
-        let transit = (routers.clone(), host.has_services);
-        if let Some(installed) =
-            self.installed.as_ref().filter(|installed| installed.transit != transit)
-        {
-            self.enforce(installed.state.clone())?;
-        }
-        // The latches depend on `rp_filter`.
-        self.update_latches()?;
-        if host.published.is_some() {
-            route_loopback(&self.options.bridge);
-        }
-        // Published TCP ports are left out: each new connection gets the current translation, and listing all flows
-        // would delay the Pod's start.
-        let relevant = |host: &HostState| {
-            let ports = host.published.iter().flatten();
-            let ports = ports.filter(|(port, _)| port.protocol != PortProtocol::Tcp);
-            (host.masquerade, ports.copied().collect::<Vec<_>>())
-        };
-        let before = before.map(|(host, _)| host);
-        self.may_have_stale_flows |= before.as_ref().map(relevant) != Some(relevant(host));
-        self.end_stale_flows();
-        if host.masquerade && !before.is_some_and(|before| before.masquerade) {
-            info!(table = NAT.name, "masquerading traffic that leaves the mesh");
-        }
-        Ok(self.installed.is_some() || *routers == Routers::default())
-    }
-
-    /// Removes the limits of the host's forwarding, which Weft has disabled again.
-    pub(super) fn release_forwarding(&mut self) -> Result<(), PolicyError> {
-        self.nat
-            .host
-            .clone()
-            .map_or(Ok(()), |(host, _)| self.configure_host(&host, &Routers::default()).map(drop))
-    }
-
-    /// Makes the next [`Self::end_stale_flows`] check the flows, because routes have changed.
-    pub(super) fn invalidate_translations(&mut self) {
-        self.may_have_stale_flows = true;
-    }
-
-    /// Ends the flows with an outdated translation, if there may be any. After an error, the next call tries again.
-    pub(super) fn end_stale_flows(&mut self) {
-        let (true, Some((host, _)), Some(networks)) =
-            (self.may_have_stale_flows, &self.nat.host, &self.networks)
-        else {
-            return;
-        };
-        if host.addresses.is_empty() {
-            return;
-        }
-        let (ranges, former) = (&self.options.ranges, &self.store.former);
-        let ended = own_addresses().and_then(|own| {
-            let translations = Translations { ranges, host, networks, former, own: &own };
-            if !networks.exit_elsewhere.is_empty() {
-                self.conntrack.mark(FROM_OUTSIDE, |flow| translations.predates_exit(flow))?;
-            }
-            self.conntrack.end(None, |flow| translations.judge(flow))
-        });
-        debug!(?ended, "ended the flows with an outdated translation");
-        if ended.is_ok() {
-            self.store.former = Former::new(host, networks);
-            self.may_have_stale_flows = false;
         }
     }
 
@@ -398,67 +256,6 @@ impl Kernel {
         (self.installed, self.networks) = (None, None);
         self.nat.has_latches = false;
         self.store.invalidate();
-    }
-
-    /// Returns the first damage by other software, if there is any. Sysctls are corrected at once.
-    pub(super) fn interference(&mut self) -> Option<Damage> {
-        self.unverified = None;
-        self.installed.as_ref()?;
-        if let Err(error) = self.require_bridge_filter() {
-            self.unverified = Some(error.to_string());
-        }
-        if let Ok(changed) = ignore_routers(&self.options.bridge)
-            .inspect_err(|e| self.unverified = Some(e.to_string()))
-            && let [first, ..] = &changed[..]
-        {
-            let effect = "a Pod could have posed as a router until it was disabled";
-            return Some(Damage::Other(format!("{} was enabled: {effect}", first.display())));
-        }
-        if self.nat.host.as_ref().is_some_and(|(host, _)| host.published.is_some()) {
-            route_loopback(&self.options.bridge);
-        }
-        match self.store.difference(self.installed.as_ref()?) {
-            Ok(wrong) => wrong.map(Damage::Table),
-            Err(error) => {
-                self.unverified =
-                    Some(format!("cannot check whether the rules are installed: {error}"));
-                None
-            }
-        }
-    }
-
-    /// Returns a description of the first rule that a Pod's port lacks; `None` if it has all.
-    pub(super) fn lacking(&mut self, name: &str) -> io::Result<Option<String>> {
-        let Some(Installed { state, ruleset, .. }) = &self.installed else {
-            return Ok((!self.has_inherited_rules()).then(|| "no rules are installed".to_owned()));
-        };
-        let Some(port) = state.ports.get(name) else {
-            return Ok(Some(format!("the port {name} is closed")));
-        };
-        let mut own = nft::ports(&BTreeMap::from([(name.to_owned(), port.clone())]));
-        own.sets.remove(nft::PROBED);
-        let addresses = port.addresses.iter().copied().map(Key::Address);
-        let pod: Vec<_> = addresses.chain([Key::Pod(pod_number(port.mac))]).collect();
-        let of_port =
-            own.sets.iter().map(|(set, of)| (&PORTS, set, of.elements.keys().collect::<Vec<_>>()));
-        let of_pod = ruleset.sets.iter().map(|(set, of)| {
-            (&POLICIES, set, pod.iter().filter(|key| of.elements.contains_key(key)).collect())
-        });
-        for (table, set, keys) in of_port.chain(of_pod) {
-            for key in keys {
-                if !transaction::has_element(&mut self.store.netlink, table, set, key)? {
-                    let table = table.name;
-                    return Ok(Some(format!("{name} is missing in set {set} of table {table}")));
-                }
-            }
-        }
-        Ok(None)
-    }
-
-    /// Returns the packets that each policy allowed and denied.
-    pub(super) fn counts(&mut self) -> io::Result<Counts> {
-        let Some(Installed { ruleset, .. }) = &self.installed else { return Ok(Counts::new()) };
-        compare::counts(&mut self.store.netlink, ruleset)
     }
 
     /// Deletes connections of a Pod that opened too many, and returns its port and the number that it had.

@@ -8,7 +8,7 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `enforcer` | the thread that carries out requests |
+//! | `enforcer`, `worker` | the requests; the thread that carries them out |
 //! | `kernel`, `step`, `store` | the order of changes; the content of the tables; their transactions |
 //! | `abilities` | what rules may do in this kernel |
 //! | `cuts` | ends the tracked flows that new rules deny |
@@ -27,6 +27,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 mod translations;
+mod worker;
 
 use ipnet::IpNet;
 use weft_api::diagnosis::Diagnosis;
