@@ -9,6 +9,8 @@
 //! every new connection. It makes room only by deleting unanswered ones. Two Pods can fill the table within seconds by
 //! opening TCP connections to each other, and the kernel keeps an idle connection for five days.
 
+mod hold;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
@@ -129,6 +131,8 @@ pub(crate) struct Flow {
     /// The tuple and the zone by which the kernel finds it, as the kernel has encoded them.
     original: Vec<u8>,
     zone: Option<[u8; 2]>,
+    /// The tuple of its replies.
+    reply: Vec<u8>,
 }
 
 impl Flow {
@@ -150,13 +154,17 @@ impl Flow {
             expires: 30,
             original: Vec::new(),
             zone: None,
+            reply: Vec::new(),
         }
+    }
+
+    fn family(&self) -> u8 {
+        if self.source.is_ipv4() { AF_INET } else { AF_INET6 }
     }
 
     /// Returns a request about this flow.
     fn request(&self, kind: u8) -> Request {
-        let family = if self.source.is_ipv4() { AF_INET } else { AF_INET6 };
-        let request = Request::new(Subsystem::Conntrack, kind, ACK, family, 0)
+        let request = Request::new(Subsystem::Conntrack, kind, ACK, self.family(), 0)
             .nested(TUPLE_ORIG, &self.original)
             .attribute(ID, &self.id.to_be_bytes());
         self.zone.iter().fold(request, |request, zone| request.attribute(ZONE, zone))
@@ -198,6 +206,8 @@ pub(crate) enum Ending {
     Drain,
     /// The same, for [`BLOCKING_TIME`].
     Block,
+    /// As [`Self::Drain`], and only the client can open the next flow. See [`hold`].
+    Hold,
 }
 
 /// The kernel's connection tracking.
@@ -268,7 +278,9 @@ impl Conntrack {
                 let Some(flow) = read(message).filter(is_selected) else { return };
                 let Some(ending) = judge(&flow) else { return };
                 let seconds = if ending == Ending::Block { BLOCKING_TIME } else { DRAINING_TIME };
-                if ending != Ending::Delete && flow.drain(&mut self.deleting, seconds) {
+                if ending == Ending::Hold && flow.hold(&mut self.deleting)
+                    || ending != Ending::Delete && flow.drain(&mut self.deleting, seconds)
+                {
                     deleted += 1;
                     return;
                 }
@@ -451,6 +463,7 @@ fn read(message: &[u8]) -> Option<Flow> {
         // Flows that hardware forwards have no timeout.
         expires: number(message, TIMEOUT).unwrap_or(u32::MAX),
         original: original.to_vec(),
+        reply: reply.to_vec(),
         zone: array(message, ZONE),
         mark: number(message, MARK).unwrap_or_default(),
         status: number(message, STATUS)?,

@@ -28,6 +28,7 @@ pub(crate) enum Subsystem {
 pub(crate) const REQUEST: u16 = 0x1;
 pub(crate) const ACK: u16 = 0x4;
 pub(crate) const DUMP: u16 = 0x300;
+pub(crate) const EXCLUSIVE: u16 = 0x200;
 pub(crate) const CREATE: u16 = 0x400;
 
 /// The header of netlink and that of nfnetlink, bytes.

@@ -42,7 +42,9 @@ pub(super) fn cut_flows(
         };
         (forwarded || to_host) && listed.get_or_init(own_addresses).as_ref().is_ok_and(is_dropped)
     };
-    let judge = |flow: &Flow| first_packets(flow, bridge).any(is_denied).then_some(Ending::Block);
+    let judge = |flow: &Flow| {
+        (!flow.is_hold() && first_packets(flow, bridge).any(is_denied)).then_some(Ending::Block)
+    };
     let deleted = conntrack.end(at, judge)?;
     debug!(deleted, "deleted connections that policies no longer allow");
     listed.into_inner().transpose().map(drop)

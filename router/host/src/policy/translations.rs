@@ -110,13 +110,29 @@ fn publishers(host: &HostState, flow: &Flow) -> impl Iterator<Item = IpAddr> {
 impl Translations<'_> {
     /// Returns how to end a flow, if its translation is outdated.
     pub(super) fn judge(&self, flow: &Flow) -> Option<Ending> {
+        if flow.is_hold() {
+            // The server's packets are no strays if the stream has returned to their way.
+            let is_of_server = is_in(self.ranges, flow.asked);
+            return (is_of_server && !self.needs_masquerading(flow.asked, flow.source))
+                .then_some(Ending::Delete);
+        }
         // A TCP connection cannot survive a change of its translation. If it breaks, its program opens a new one.
         let is_connection = matches!(flow.payload, Payload::Port(Protocol::Tcp, _));
         if is_connection && flow.is_answered() || !self.is_stale(flow) {
             return None;
         }
-        let is_forwarded = !self.own.contains(&flow.destination);
-        Some(if is_forwarded { Ending::Drain } else { Ending::Delete })
+        let is_untranslated = (flow.source, flow.asked) == (flow.answered, flow.destination);
+        Some(if self.own.contains(&flow.destination) {
+            Ending::Delete
+        } else if is_untranslated && self.needs_masquerading(flow.source, flow.asked) {
+            Ending::Hold
+        } else {
+            Ending::Drain
+        })
+    }
+
+    fn needs_masquerading(&self, client: IpAddr, server: IpAddr) -> bool {
+        is_in(self.ranges, client) && self.masquerades(client, server) == Some(true)
     }
 
     /// Returns whether an inbound TCP connection is older than its Pod's exit. No handshake comes in through an exit.

@@ -138,3 +138,35 @@ fn node_that_masquerades_a_connection_applies_the_denial_for_its_sender() {
     });
     eventually("the NodePort for a host", PATIENCE, || ask(&lab.namespace(2), "10.99.0.1"));
 }
+
+/// h3 is a machine in the LAN of both gateways.
+#[test]
+fn stream_moves_to_a_new_gateway_while_its_server_sends_through_the_former_one() {
+    let lab = Lab::up("newgateway", 3);
+    [1, 3].into_iter().for_each(|host| {
+        drop(lab.shell(host, &format!("ip address add 192.168.7.{host}/24 dev eth0")))
+    });
+    lab.launch(1, &["--ipalloc-init", "founder"]);
+    lab.launch(2, &["h1"]);
+    lab.ok(["ready", "1", "2"]);
+    let (pod, address) = lab.pod_with(2, "phone", MASQUERADED);
+    lab.command(1, "route add 192.168.7.0/24");
+    lab.settle(1);
+    let [phone, partner] = [pod, lab.namespace(3)].map(|end| Port::open(&end, 5000));
+    assert_eq!(phone.reach(&partner, "192.168.7.3"), ["192.168.7.1"]);
+    partner.reach(&phone, "192.168.7.1");
+
+    lab.shell(2, "ip address add 192.168.7.2/24 dev eth0");
+    lab.command(2, "route add 192.168.7.0/24");
+    lab.settle(2);
+    eventually("the end of the former flow", PATIENCE, || {
+        let flows = lab.shell(2, &format!("conntrack -L -s {address}"));
+        partner.send("192.168.7.1");
+        (!flows.contains("5000")).then_some(()).ok_or(flows)
+    });
+    crate::waits::await_text("5000", || lab.shell(2, "conntrack -L -s 192.168.7.3"));
+    partner.senders();
+    assert_eq!(phone.reach(&partner, "192.168.7.3"), ["192.168.7.2"]);
+    phone.senders();
+    partner.reach(&phone, "192.168.7.2");
+}
