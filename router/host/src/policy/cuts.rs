@@ -17,12 +17,18 @@ use crate::netfilter::conntrack::{Conntrack, Ending, Flow};
 /// The lowest port that Linux gives to clients by default.
 const FIRST_CLIENT_PORT: u16 = 32768;
 
-/// Ends the flows that the installed rules would not admit as new ones.
+/// Returns whether a flow may have been tracked without any of its packets arriving, as behind a closed latch.
+pub(super) fn lacks_handshake(flow: &Flow) -> bool {
+    !matches!(flow.payload, Payload::Port(Protocol::Tcp, _)) || flow.lacks_start
+}
+
+/// Ends the chosen flows that the installed rules would not admit as new ones.
 pub(super) fn cut_flows(
     conntrack: &mut Conntrack,
     bridge: &str,
     Installed { state, ruleset, .. }: &Installed,
     tightening: &Tightening,
+    is_chosen: fn(&Flow) -> bool,
 ) -> io::Result<()> {
     let at = match tightening {
         Tightening::At(addresses) if addresses.is_empty() => return Ok(()),
@@ -43,7 +49,8 @@ pub(super) fn cut_flows(
         (forwarded || to_host) && listed.get_or_init(own_addresses).as_ref().is_ok_and(is_dropped)
     };
     let judge = |flow: &Flow| {
-        (!flow.is_hold() && first_packets(flow, bridge).any(is_denied)).then_some(Ending::Block)
+        (is_chosen(flow) && !flow.is_hold() && first_packets(flow, bridge).any(is_denied))
+            .then_some(Ending::Block)
     };
     let deleted = conntrack.end(at, judge)?;
     debug!(deleted, "deleted connections that policies no longer allow");

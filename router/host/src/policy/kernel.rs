@@ -14,7 +14,7 @@ use weft_layout::rules::{FORMER, LATCH, NAT, NETWORKS, PLAIN_ROUTES, VXLAN};
 use weft_policy::nft::{POLICIES, PORTS, Port, Selections, TableId, Tightening, Transaction};
 
 use super::abilities::Abilities;
-use super::cuts::{cut_flows, vacated};
+use super::cuts::{cut_flows, lacks_handshake, vacated};
 use super::step::{Installed, NatParts, Rules, Step};
 use super::store::Store;
 use super::{Options, PolicyError};
@@ -48,6 +48,8 @@ pub(super) struct Kernel {
     may_have_stale_flows: bool,
     /// Whether this daemon has not installed any policies yet.
     is_first: bool,
+    /// Whether flows may have been tracked without rules, and are not checked yet.
+    was_flushed: bool,
     /// The state that the tables for networks follow, if that is known.
     networks: Option<Arc<NetworkState>>,
     selections: Selections,
@@ -120,6 +122,7 @@ impl Kernel {
         };
         let known = self.installed.take();
         let before = known.as_ref().map(|known| known.state.clone());
+        self.was_flushed |= known.is_none() && !crate::examine::has_policies();
         let Step { installed, changes, mut tightening, moved } =
             rules.step(&mut self.selections, known, state, transit);
         let Installed { state, ruleset, .. } = &installed;
@@ -163,10 +166,17 @@ impl Kernel {
         {
             tightening = Tightening::Anywhere;
         }
+        let mut cut = |tightening, is_chosen| {
+            cut_flows(&mut self.conntrack, &self.options.bridge, &installed, tightening, is_chosen)
+                .map_err(PolicyError::Conntrack)
+        };
         if self.options.cut || before.is_some() {
-            cut_flows(&mut self.conntrack, &self.options.bridge, &installed, &tightening)
-                .map_err(PolicyError::Conntrack)?;
+            cut(&tightening, |_| true)?;
         }
+        if self.was_flushed && !(self.options.cut && tightening == Tightening::Anywhere) {
+            cut(&Tightening::Anywhere, lacks_handshake)?;
+        }
+        self.was_flushed = false;
         let isolated = state.cluster.pods.iter().map(Arc::as_ref).map(ruleset.isolates());
         let isolated_pods = isolated.filter(|it| *it).count();
         self.installed = Some(installed);

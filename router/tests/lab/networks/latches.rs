@@ -11,16 +11,18 @@ use crate::denial::assert_dropped;
 use crate::harness::{DUAL_STACK, Lab};
 use crate::policies::policy;
 use crate::tiers::admin;
+use crate::waits::await_text;
 
 const CLOSED: &str = "{podSelector: {}, policyTypes: [Ingress, Egress]}";
+
+fn sum(counts: &str) -> u64 {
+    counts.lines().map(|count| count.parse::<u64>().expect("a number")).sum()
+}
 
 /// Checks that a latch of h1 drops the datagrams.
 #[track_caller]
 fn assert_latched(lab: &Lab, [from, to]: [&str; 2], address: &str) {
-    let drops = || {
-        let listing = lab.shell(1, "tc -s qdisc | grep -A1 clsact | grep -Po 'dropped \\K\\d+'");
-        listing.lines().map(|count| count.parse::<u64>().expect("a number")).sum::<u64>()
-    };
+    let drops = || sum(&lab.shell(1, "tc -s qdisc | grep -A1 clsact | grep -Po 'dropped \\K\\d+'"));
     // A child of another test may still hold an earlier socket.
     static NEXT: AtomicU16 = AtomicU16::new(5000);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -53,7 +55,7 @@ fn isolated_pod_neither_gets_nor_sends_anything_after_a_flush() {
     shell(near, "ip neighbour flush all");
     for address in &own {
         assert_latched(&lab, [near, &closed], address);
-        crate::waits::await_text("lladdr", || shell(near, &format!("ip neighbour show {address}")));
+        await_text("lladdr", || shell(near, &format!("ip neighbour show {address}")));
     }
     addresses.iter().for_each(|address| assert_latched(&lab, [&closed, near], address));
     assert_latched(&lab, [near, &closed], "10.47.255.255");
@@ -120,4 +122,29 @@ fn shaped_pod_is_latched_and_stays_shaped_beside_rules_that_replace_marks() {
     assert_latched(&lab, [&pod, &lab.namespace(1)], "192.168.7.1");
     kill(daemon, Signal::SIGCONT).expect("it runs");
     lab.await_ping(1, "shaped", "192.168.7.50");
+}
+
+#[test]
+fn flow_that_was_tracked_during_a_flush_stays_closed() {
+    let flags = ["--policy-established", "keep"];
+    let lab = Lab::single("latchflow", &flags);
+    let [from, to] = ["a", "b"].map(|pod| lab.attach(1, pod, &["--namespace", "x"]).remove(0));
+    let [client, server] = ["a", "b"].map(|pod| Port::open(&lab.pod_namespace(1, pod), 5000));
+    lab.weft_ok(1, &["policy", "apply", "-f", "-"], &policy("closed", CLOSED));
+    lab.ok(["kill", "1", "-9"]);
+    lab.shell(1, "nft 'flush ruleset; table inet theirs { chain c { type filter hook forward priority 0; ct state invalid drop; }; }'");
+    await_text("5000", || {
+        client.send(&to);
+        server.send(&from);
+        lab.shell(1, "conntrack -L -u SEEN_REPLY")
+    });
+    lab.launch(1, &flags);
+    lab.settle(1);
+    let drops = || {
+        sum(&lab.shell(1, "nft list table inet weft_policy | grep -Po 'packets \\K\\d+(?= bytes \\d+ (drop|goto drop))'"))
+    };
+    assert_dropped("the flow", drops, || {
+        client.send(&to);
+        !server.senders().is_empty()
+    });
 }
