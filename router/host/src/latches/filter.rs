@@ -4,7 +4,9 @@ use std::io;
 use std::io::ErrorKind::{InvalidInput, NotFound, Unsupported};
 
 use netlink_packet_route::RouteNetlinkMessage as Message;
-use netlink_packet_route::tc::{TcAttribute, TcBpfFlags, TcFilterBpfOption, TcHandle, TcOption};
+use netlink_packet_route::tc::{
+    TcAttribute, TcBpfFlags, TcFilterBpfOption, TcHandle, TcMessage, TcOption,
+};
 use netlink_sys::Socket;
 use rtnetlink::packet_core::DefaultNla;
 
@@ -19,14 +21,26 @@ const HANDLE: TcHandle = TcHandle { major: 0, minor: 6783 };
 const LENGTH: u16 = 4;
 const INSTRUCTIONS: u16 = 5;
 
+fn identity(interface: u32, place: TcHandle) -> TcMessage {
+    let mut filter = tc::filter(interface, place, PRIORITY, "bpf");
+    filter.header.handle = HANDLE;
+    filter
+}
+
+/// Returns whether an interface has a filter for each of these latches.
+pub(super) fn exist(socket: &Socket, interface: u32, latches: &Pair) -> bool {
+    let mut places = [tc::INGRESS, tc::EGRESS].into_iter().zip(latches);
+    places
+        .all(|(place, latch)| latch.is_none() || tc::has_filter(socket, identity(interface, place)))
+}
+
 /// Sets the latches of an interface. The kernel replaces each without a gap.
 pub(super) fn set(socket: &Socket, interface: u32, latches: &Pair) -> io::Result<()> {
     if latches.iter().any(Option::is_some) {
         ensure_queue(socket, interface)?;
     }
     for (place, latch) in [tc::INGRESS, tc::EGRESS].into_iter().zip(latches) {
-        let mut filter = tc::filter(interface, place, PRIORITY, "bpf");
-        filter.header.handle = HANDLE;
+        let mut filter = identity(interface, place);
         let Some(latch) = latch else {
             // The error for a missing filter depends on what else is missing.
             match tc::send(socket, Message::DelTrafficFilter(filter), 0) {

@@ -6,6 +6,7 @@ mod routed;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
+use std::time::Instant;
 
 use tracing::{info, warn};
 use weft_desired::networks::NetworkState;
@@ -192,10 +193,10 @@ impl Kernel {
         let Some(Installed { state, ruleset, .. }) = &self.installed else { return Ok(()) };
         self.latches.want(&self.options.bridge, state, ruleset, is_rp_filter_strict());
         if !self.latches.are_wanted() {
-            self.latches.apply();
+            self.latches.apply(Instant::now());
         }
         // A latch that could not be removed must stay open.
-        let are_wanted = self.latches.are_wanted() || self.latches.failure.is_some();
+        let are_wanted = self.latches.are_wanted() || self.latches.failure().is_some();
         if self.store.exists(&LATCH) != Some(are_wanted) {
             self.store.commit(None, &[(&LATCH, are_wanted.then(latch))])?;
         }
@@ -209,7 +210,8 @@ impl Kernel {
     /// Gives new interfaces their latches. With `hurry`, none is left to further CNI plugins any longer.
     pub(super) fn apply_latches(&mut self, hurry: bool) {
         if self.store.exists(&LATCH) == Some(true) || !self.latches.are_wanted() {
-            if hurry { self.latches.hurry() } else { self.latches.apply() }
+            let now = Instant::now();
+            if hurry { self.latches.hurry(now) } else { self.latches.apply(now) }
         }
     }
 

@@ -259,6 +259,9 @@ impl Worker {
         }
         self.kernel.end_stale_flows();
         self.kernel.apply_latches(false);
+        if let Some(name) = self.kernel.latches.restored.take() {
+            self.note_repair(&format!("the latch of {name} was deleted"), None);
+        }
         self.conntrack_backoff = self.conntrack_backoff.saturating_sub(1);
         if let Some(usage) = Usage::read().filter(|usage| usage.is_nearly_full())
             && self.conntrack_backoff == 0
@@ -356,14 +359,17 @@ impl Worker {
             self.warning.take_if(|(problem, _)| problem.is(Code::HostRepaired));
         } else if let Some(wrong) = self.damage.take() {
             let author = self.author.take().filter(|_| matches!(wrong, Damage::Table(_)));
-            let author =
-                author.map(|it| format!(" (the change came from {it})")).unwrap_or_default();
-            let cause = format!("{wrong}; weft restored it");
-            warn!("{cause}{author}");
-            let warning =
-                Diagnosis::new(cause).advise(format!("find the software that changes it{author}"));
-            self.warning = Some((Code::HostRepaired.with(warning), REMEMBERED));
+            self.note_repair(&wrong.to_string(), author);
         }
+    }
+
+    fn note_repair(&mut self, wrong: &str, author: Option<String>) {
+        let author = author.map(|it| format!(" (the change came from {it})")).unwrap_or_default();
+        let cause = format!("{wrong}; weft restored it");
+        warn!("{cause}{author}");
+        let warning =
+            Diagnosis::new(cause).advise(format!("find the software that changes it{author}"));
+        self.warning = Some((Code::HostRepaired.with(warning), REMEMBERED));
     }
 
     /// Checks the rules of each Pod.

@@ -148,3 +148,23 @@ fn flow_that_was_tracked_during_a_flush_stays_closed() {
         !server.senders().is_empty()
     });
 }
+
+#[test]
+fn deleted_latch_returns_with_a_warning() {
+    let lab = Lab::single("latchgone", &[]);
+    let address = lab.attach(1, "closed", &["--namespace", "x"]).remove(0);
+    let port = lab.shell(1, "ls /proc/sys/net/ipv4/conf | grep ^wv").trim().to_owned();
+    lab.weft_ok(1, &["policy", "apply", "-f", "-"], &policy("closed", CLOSED));
+    for (kind, name, place) in [("filter", &*port, "egress"), ("qdisc", "weft", "clsact")] {
+        lab.shell(1, &format!("tc {kind} delete dev {name} {place}"));
+        lab.await_warning(1, &format!("the latch of {name} was deleted; weft restored it"));
+    }
+    lab.attach(1, "open", &[]);
+    lab.ok(["kill", "1", "-9"]);
+    lab.shell(1, "nft flush ruleset");
+    assert_latched(
+        &lab,
+        [&lab.pod_namespace(1, "open"), &lab.pod_namespace(1, "closed")],
+        &address,
+    );
+}

@@ -93,8 +93,8 @@ impl Kernel {
             .is_some_and(|state| !state.served.is_empty() && !state.without_gateway.is_empty());
         let effect = "Pods without a default gateway do not reach the networks of this host";
         self.latches
-            .failure
-            .clone()
+            .failure()
+            .cloned()
             .into_iter()
             .chain(is_stranded.then(|| without_rewrites(effect)))
     }
