@@ -18,7 +18,7 @@ pub struct NetworkState {
     /// The announced networks that the host reaches without the mesh, or should. Packets of Pods to them never take a default
     /// route.
     pub lans: BTreeSet<IpNet>,
-    /// The addresses of this node's Pods without a default gateway, if there are such networks.
+    /// The addresses of this node's Pods without a default gateway, if there are such networks or [`Self::local_exit_users`].
     pub without_gateway: BTreeSet<IpAddr>,
     /// The prefixes that are reached through this node, each with the MAC address of its next hop: the host or a Pod.
     /// The prefixes do not overlap.

@@ -67,6 +67,13 @@ pub(crate) fn route_loopback(bridge: &str) {
     }
 }
 
+/// Returns whether packets from loopback addresses cannot go to the bridge, even after [`route_loopback`].
+pub(crate) fn refuses_loopback(bridge: &str) -> bool {
+    route_loopback(bridge);
+    let is_off = |name| matches!(watch(interface_sysctl("ipv4", name, "route_localnet")), Ok(0));
+    is_off(bridge) && is_off("all")
+}
+
 /// Returns whether the host's interfaces drop IPv4 packets whose replies would leave by another one. The higher of two
 /// values counts, that for `all` and the interface's own, which is usually the default.
 pub(crate) fn is_rp_filter_strict() -> bool {

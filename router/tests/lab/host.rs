@@ -27,6 +27,11 @@ fn daemon_starts_although_sysctls_are_read_only_as_in_a_container() {
         let value = lab.ok(["exec", "1", "sysctl", "-n", &format!("net.{setting}")]);
         assert_eq!(value.trim(), "0", "{setting}");
     }
+    lab.attach(1, "b", &["--publish", "80:80"]);
+    lab.shell(1, "sysctl -qw net.ipv4.conf.weft.route_localnet=0");
+    lab.await_warning(1, "published ports do not answer at localhost");
+    lab.shell(1, "sysctl -qw net.ipv4.conf.weft.route_localnet=1");
+    await_warnings(&lab, &[]);
 }
 
 #[test]

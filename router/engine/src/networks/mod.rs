@@ -199,7 +199,7 @@ impl Networks {
         self.add_exits(mesh, policy, &mut forwarding, &mut state);
         self.add_sites(pods, policy, &mut state);
         state.watched = self.watched(mesh);
-        if !state.lans.is_empty() {
+        if !state.lans.is_empty() || !state.local_exit_users.is_empty() {
             let bridged = pods.connected().filter(|it| it.gateways.is_empty());
             state.without_gateway.extend(bridged.flat_map(|it| &it.ips).map(IpNet::addr));
         }

@@ -44,6 +44,8 @@ pub(super) struct Kernel {
     conntrack: Conntrack,
     /// Whether the module `br_netfilter` was missing at the last check.
     was_bypassed: bool,
+    /// Whether published ports lacked `route_localnet` at the last check.
+    has_refused_loopback: bool,
     nat: NatParts,
     /// Whether translations or routes have changed since the flows were checked.
     may_have_stale_flows: bool,

@@ -11,7 +11,7 @@ use crate::netfilter::compare::{self, Counts};
 use crate::netfilter::transaction;
 use crate::policy::abilities::without_rewrites;
 use crate::policy::step::Installed;
-use crate::sysctl::{ignore_routers, route_loopback};
+use crate::sysctl::{ignore_routers, refuses_loopback, route_loopback};
 
 /// A change by other software that breaks the enforcement of policies, as text for the operator.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -87,15 +87,33 @@ impl Kernel {
     }
 
     /// Returns the warnings about features in use that this kernel does not allow.
-    pub(in crate::policy) fn limits(&self) -> impl Iterator<Item = Diagnosis> {
+    pub(in crate::policy) fn limits(&mut self) -> impl Iterator<Item = Diagnosis> {
         let networks = self.networks.as_ref().filter(|_| !self.abilities.rewrites);
-        let is_stranded = networks
-            .is_some_and(|state| !state.served.is_empty() && !state.without_gateway.is_empty());
-        let effect = "Pods without a default gateway do not reach the networks of this host";
-        self.latches
-            .failure()
-            .cloned()
-            .into_iter()
-            .chain(is_stranded.then(|| without_rewrites(effect)))
+        let is_stranded = networks.is_some_and(|state| {
+            let mut pods = state.without_gateway.iter();
+            pods.any(|pod| !state.served.is_empty() || state.local_exit_users.contains(pod))
+        });
+        let effect =
+            "Pods without a default gateway do not reach the networks or the exit of this host";
+        let latches = self.latches.failure().cloned().into_iter();
+        latches.chain(is_stranded.then(|| without_rewrites(effect))).chain(self.without_loopback())
+    }
+
+    fn without_loopback(&mut self) -> Option<Diagnosis> {
+        let mut ports = self.nat.host.iter().flat_map(|(host, _)| host.published.iter().flatten());
+        let is_needed = ports.any(|(port, pod)| {
+            pod.is_ipv4() && port.host_ip.is_none_or(|ip| ip.is_loopback() || ip.is_unspecified())
+        });
+        let bridge = &self.options.bridge;
+        let is_refused = is_needed && refuses_loopback(bridge);
+        // The CNI plugin may be about to change the setting.
+        (std::mem::replace(&mut self.has_refused_loopback, is_refused) && is_refused).then(|| {
+            Diagnosis::new(
+                "published ports do not answer at localhost: weft cannot write to /proc/sys",
+            )
+            .advise(format!(
+                "set net.ipv4.conf.{bridge}.route_localnet to 1 from outside weft's container"
+            ))
+        })
     }
 }
