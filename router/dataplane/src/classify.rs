@@ -222,7 +222,7 @@ fn route_outside(
     match exit.filter(|_| !is_on_link) {
         // The other end has opened the connection, through an exposed host.
         Some(_) if networks.returns_to(destination) && origin().is_some() => origin(),
-        Some(exit) => Some(networks.choose(exit, flow)),
+        Some(exit) => Some(networks.choose_exit(exit, flow)),
         None => origin(),
     }
 }

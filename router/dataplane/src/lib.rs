@@ -11,6 +11,7 @@
 //! Reading order: [`Tables`], [`classify()`], [`Dataplane`], [`Counters`].
 
 mod arp;
+mod arrivals;
 mod bucket;
 mod classify;
 mod counters;
@@ -36,11 +37,12 @@ mod tunnel;
 mod worker;
 
 pub use arp::ArpRequest;
+pub use arrivals::Arrivals;
 pub use classify::{Action, classify};
 pub use counters::{Counters, DropReason, Drops, PeerTraffic, Traffic, Upkeep};
 pub use ecn::ECN_BITS;
 pub use nd::Solicitation;
-pub use networks::{Arrivals, Expected, Gateways, NetworksSpec};
+pub use networks::{Expected, Gateways, NetworksSpec};
 pub use reassembly::{Fragment, Reassembly};
 pub use tables::{
     Hop, Outer, PathSize, PeerPath, PeerSlot, RangeHop, RxSession, Tables, TablesSpec,

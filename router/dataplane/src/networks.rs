@@ -1,10 +1,9 @@
 //! The forwarding tables for addresses outside the mesh's ranges. Packets between Pods never touch them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
+use std::hash::Hash;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use ipnet::IpNet;
 use weft_crypto::PeerName;
@@ -13,10 +12,7 @@ use weft_layout::Mac;
 
 use crate::frame::part;
 use crate::ranges::PrefixMap;
-use crate::{Hop, PeerPath, PeerSlot};
-
-/// The number of flows whose node is remembered. Each packet from outside renews its entries.
-const FLOWS: usize = 1 << 16;
+use crate::{Arrivals, Hop, PeerPath, PeerSlot};
 
 const TCP: u8 = 6;
 const UDP: u8 = 17;
@@ -72,70 +68,6 @@ pub struct NetworksSpec {
     pub returns: Vec<IpNet>,
     /// The memory of flows, which outlasts a snapshot.
     pub arrivals: Arc<Arrivals>,
-}
-
-/// The peers from which the packets of outside addresses came, so that replies pass the same NAT and firewall.
-///
-/// A flow can displace another one. The next packet from outside repairs that.
-#[derive(Debug, Default)]
-pub struct Arrivals {
-    /// The secret that keeps senders from choosing the entries of their flows.
-    salt: [u8; 16],
-    /// The upper half of a flow's hash, and the hash of the peer's name. Without entries, nothing is remembered.
-    entries: Box<[AtomicU64]>,
-}
-
-impl Arrivals {
-    /// Creates an empty memory of the usual size.
-    pub fn with_room(salt: [u8; 16]) -> Self {
-        let entries = std::iter::repeat_with(AtomicU64::default).take(FLOWS).collect();
-        Self { salt, entries }
-    }
-
-    /// Returns the salt, and then the index and the value of each entry in use.
-    pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = self.salt.to_vec();
-        for (index, entry) in (0..=u16::MAX).zip(&self.entries) {
-            let value = entry.load(Ordering::Relaxed);
-            if value != 0 {
-                bytes.extend(index.to_le_bytes().into_iter().chain(value.to_le_bytes()));
-            }
-        }
-        bytes
-    }
-
-    /// Reads a result of [`Self::encode`]. Damaged entries, and those of a program with another hash function, match no flow.
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (salt, entries) = bytes.split_first_chunk()?;
-        let mut arrivals = Self::with_room(*salt);
-        for [low, high, value @ ..] in entries.as_chunks::<10>().0 {
-            *arrivals.entries.get_mut(usize::from(u16::from_le_bytes([*low, *high])))? =
-                u64::from_le_bytes(*value).into();
-        }
-        Some(arrivals)
-    }
-
-    fn hash(&self, value: impl Hash) -> u64 {
-        BuildHasherDefault::<DefaultHasher>::new().hash_one((u128::from_le_bytes(self.salt), value))
-    }
-
-    fn hash_of_peer(&self, peer: &PeerName) -> u64 {
-        self.hash(peer.as_bytes()) >> 32
-    }
-
-    /// Returns the hash of the peer from which the last packet of a flow came.
-    fn peer_of(&self, flow: impl Hash) -> Option<u64> {
-        let (entry, tag) = self.entry(flow)?;
-        Some(entry.load(Ordering::Relaxed) ^ tag).filter(|rest| rest >> 32 == 0)
-    }
-
-    /// Returns the entry of a flow, and the upper half that it has if it belongs to the flow.
-    fn entry(&self, flow: impl Hash) -> Option<(&AtomicU64, u64)> {
-        let hash = self.hash(flow);
-        let [low, high, ..] = hash.to_le_bytes();
-        let entry = self.entries.get(usize::from(u16::from_le_bytes([low, high])))?;
-        Some((entry, hash >> 32 << 32))
-    }
 }
 
 /// The two ends of packets between an outside address and the mesh.
@@ -256,12 +188,7 @@ impl Networks {
     /// Remembers that a packet of a flow came from a peer.
     pub(crate) fn note(&self, flow: Flow, from: PeerSlot) {
         let Some(peer) = self.hashes.get(from.0) else { return };
-        for (entry, tag) in flow.keys().into_iter().filter_map(|key| self.arrivals.entry(key)) {
-            // A write would take the cache line from the workers that read it.
-            if entry.load(Ordering::Relaxed) != tag | peer {
-                entry.store(tag | peer, Ordering::Relaxed);
-            }
-        }
+        flow.keys().into_iter().for_each(|key| self.arrivals.note(key, *peer));
     }
 
     /// Returns the peer from which the last packet of a flow came, or else the last one between its addresses.
@@ -297,5 +224,16 @@ impl Networks {
                 known.filter(|hop| gateways.hops.contains(hop)).unwrap_or(best)
             }
         }
+    }
+
+    /// Does the same among the nodes of an exit. A stream stays with another than the best one only while it gets replies.
+    pub(crate) fn choose_exit(&self, nodes: &Gateways, flow: Flow) -> Hop {
+        let hop = self.choose(nodes, flow);
+        if matches!(flow.ports, Some((UDP, _)))
+            && nodes.hops.iter().skip(1).any(|other| *other == hop)
+        {
+            flow.wanted_keys().into_iter().for_each(|key| self.arrivals.note_request(key));
+        }
+        hop
     }
 }

@@ -292,6 +292,7 @@ impl Running {
         let has_kernel_paths = host.kernel_settings().is_some();
         engine.check_traffic(&CounterSources { links, dataplane, has_kernel_paths }, now);
         dataplane.send_held();
+        arrivals.table.age();
         arrivals.save(&engine.networks);
     }
 

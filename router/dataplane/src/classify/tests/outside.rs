@@ -35,6 +35,14 @@ fn way_to(address: [u8; 4], tables: &Tables) -> Action {
     classify(&ipv4(LOCAL, address, ROUTER_MAC.octets()), tables)
 }
 
+fn packet([from, to]: [[u8; 4]; 2], protocol: u8, port: u8) -> Vec<u8> {
+    let mut frame = ipv4(from, to, ROUTER_MAC.octets());
+    frame.truncate(34);
+    frame[23] = protocol;
+    frame.extend([port; 20]);
+    frame
+}
+
 fn admits(source: [u8; 4], slot: PeerSlot, tables: &Tables) -> bool {
     admit(&ipv4(source, LOCAL, mac(LOCAL)), Some(slot), tables).is_ok()
 }
@@ -116,13 +124,6 @@ fn pod_with_any_mac_address_is_a_next_hop_but_the_host_is_not() {
 #[test]
 fn connection_waits_for_its_gateway_also_after_a_restart_of_this_node() {
     let device = [198, 51, 0, 7];
-    let packet = |[from, to]: [[u8; 4]; 2], protocol, port| {
-        let mut frame = ipv4(from, to, ROUTER_MAC.octets());
-        frame.truncate(34);
-        frame[23] = protocol;
-        frame.extend([port; 20]);
-        frame
-    };
     let arrivals = Arc::new(Arrivals::with_room([1; 16]));
     let before = sites(|networks| networks.arrivals = arrivals.clone());
     for protocol in [6, 17] {
@@ -141,4 +142,26 @@ fn connection_waits_for_its_gateway_also_after_a_restart_of_this_node() {
         };
         assert_eq!([moves(6, 1), moves(17, 1), moves(6, 2)], [false, !keeps_udp, true]);
     }
+}
+
+#[test]
+fn only_a_stream_that_sends_in_vain_for_ten_seconds_leaves_for_the_best_exit() {
+    let (server, arrivals) = ([203, 0, 113, 7], Arc::new(Arrivals::with_room([1; 16])));
+    let tables = sites(|networks| {
+        networks.arrivals = arrivals.clone();
+        networks.exit_elsewhere.insert(LOCAL.into(), 0);
+    });
+    let reply = |(protocol, port)| {
+        admit(&packet([server, LOCAL], protocol, port), Some(SECOND), &tables).unwrap();
+    };
+    let send = |(protocol, port)| classify(&packet([LOCAL, server], protocol, port), &tables);
+    let all @ [silent, answered, idle, connection] = [(17, 1), (17, 2), (17, 3), (6, 1)];
+    all.into_iter().for_each(reply);
+    send(idle);
+    for _ in 0..10 {
+        reply(answered);
+        assert_eq!([silent, answered, connection].map(send), [SECOND; 3].map(Action::Send));
+        arrivals.age();
+    }
+    assert_eq!(all.map(send), [PEER, SECOND, SECOND, SECOND].map(Action::Send));
 }
