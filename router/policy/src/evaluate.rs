@@ -152,8 +152,7 @@ impl Cluster {
         let open = if is_own_node { Reason::OwnNode } else { Reason::NotIsolated };
         let decision = evaluation
             .tier(Tier::Admin, &mut passed)
-            .or_else(|| evaluation.namespace())
-            .or_else(|| evaluation.tier(Tier::Baseline, &mut passed))
+            .or_else(|| evaluation.after_admin(&mut passed))
             .unwrap_or(Decision::allow(open));
         Decision { passed, ..decision }
     }
@@ -177,6 +176,10 @@ struct Evaluation<'a> {
 }
 
 impl Evaluation<'_> {
+    fn after_admin(&self, passed: &mut Vec<RuleRef>) -> Option<Decision> {
+        self.namespace().or_else(|| self.tier(Tier::Baseline, passed))
+    }
+
     /// Returns the decision of NetworkPolicy; `None` if no policy isolates the Pod.
     fn namespace(&self) -> Option<Decision> {
         let mut isolating = Vec::new();
@@ -214,6 +217,14 @@ impl Evaluation<'_> {
                     return Some(Decision::deny(Reason::UnknownPeer(place())));
                 }
                 if !rule.matching.usable || !self.rule_matches(&rule.matching, None) {
+                    if tier == Tier::Admin
+                        && rule.with_claims().is_some_and(|wider| self.rule_matches(&wider, None))
+                        && let Some(denial) =
+                            self.after_admin(&mut Vec::new()).filter(|later| !later.allowed)
+                    {
+                        passed.push(place());
+                        return Some(denial);
+                    }
                     continue;
                 }
                 return match rule.action {

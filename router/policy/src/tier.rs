@@ -127,6 +127,22 @@ impl TierRule {
             && peers.iter().any(|peer| !matches!(peer, Peer::Block(_)))
     }
 
+    /// Returns the condition of a Pass as it would be if claims were true. Since that is unknown, both the following rules and
+    /// the later tiers must allow such a connection.
+    pub(crate) fn with_claims(&self) -> Option<Rule> {
+        if self.action != TierAction::Pass || !self.matching.usable {
+            return None;
+        }
+        let widened = |peer: &Peer| {
+            let Peer::Nodes(nodes) = peer else { return None };
+            let mut nodes = nodes.clone();
+            nodes.expressions.pop_if(|last| last.key == CLAIMED)?;
+            Some(Peer::Nodes(nodes))
+        };
+        let peers = Vec::from_iter(self.matching.peers.iter().filter_map(widened));
+        (!peers.is_empty()).then(|| Rule { peers, ..self.matching.clone() })
+    }
+
     /// Returns whether it can keep a Pod from its own node.
     pub(crate) fn may_deny_own_node(&self) -> bool {
         let peers = &self.matching.peers;
@@ -168,7 +184,7 @@ impl Host {
         Self { node, name: name.to_owned(), labels, addresses }
     }
 
-    /// Marks the addresses as a member's claim without a right. After [`Tiers::set_hosts`], only a Deny selects them.
+    /// Marks the addresses as a member's claim without a right. After [`Tiers::set_hosts`], they can only lead to a denial.
     #[must_use]
     pub fn claimed(mut self) -> Self {
         self.labels.insert(CLAIMED.to_owned(), String::new());

@@ -50,7 +50,7 @@ impl<'a> Compiler<'a> {
     /// Returns the conditions of a rule as alternatives. Each is a list of matches that must all hold.
     pub(super) fn conditions(
         &mut self,
-        rule: &'a Rule,
+        rule: &Rule,
         own: Option<&'a str>,
         place: Place<'_>,
     ) -> Vec<Vec<Match>> {

@@ -164,8 +164,8 @@ impl<'a> Compiler<'a> {
             Place::OwnNode(_) => "host",
         };
         let name = format!("{prefix}_{}", hash(&class.names()));
-        let pass = Action::Goto(format!("{name}_pass"));
-        let admin = self.tier_lines(&class.admin, place, &pass);
+        let pass = format!("{name}_pass");
+        let admin = self.tier_lines(&class.admin, place, &Action::Goto(pass.clone()));
         let mut rest = self.tier_lines(&class.baseline, place, &Action::Return);
         let has_tiers = !admin.is_empty() || !rest.is_empty();
         // NetworkPolicy never keeps a Pod from its own node.

@@ -56,18 +56,24 @@ impl<'a> Compiler<'a> {
                     policies: Vec::from_iter(decides.then(|| format!("/{}", policy.name))),
                     ..Line::new(matches, action.clone())
                 }));
+                if let (Some(wider), Action::Goto(later)) = (rule.with_claims(), &action) {
+                    let conditions = self.conditions(&wider, None, place).into_iter();
+                    lines.extend(
+                        conditions.map(|matches| Line::new(matches, Action::Jump(later.clone()))),
+                    );
+                }
             }
         }
         lines
     }
 
     /// Creates the chain of a class with tiers. It leads to one for each family, so that a packet passes only half of the lines.
-    /// Lines of the Admin tier with the action `pass` go on with `rest`.
+    /// Lines of the Admin tier that lead to the chain `pass` go on with `rest`.
     pub(super) fn chains_by_family(
         &mut self,
         name: &str,
         admin: &[Line],
-        pass: &Action,
+        pass: &str,
         rest: &[Line],
     ) {
         for family in FAMILIES {
@@ -77,10 +83,15 @@ impl<'a> Compiler<'a> {
             };
             let own = format!("{name}_{}", digit(family));
             let (mut lines, after_pass) = (of_family(admin), format!("{own}_pass"));
-            if lines.iter().any(|line| line.action == *pass) {
-                lines.push(Line::new(Vec::new(), pass.clone()));
-                for line in lines.iter_mut().filter(|line| line.action == *pass) {
-                    line.action = Action::Goto(after_pass.clone());
+            let [passes, asks] = [Action::Goto, Action::Jump].map(|to| to(pass.to_owned()));
+            if lines.iter().any(|line| [&passes, &asks].contains(&&line.action)) {
+                lines.push(Line::new(Vec::new(), passes));
+                for line in &mut lines {
+                    if let Action::Goto(chain) | Action::Jump(chain) = &mut line.action
+                        && chain == pass
+                    {
+                        chain.clone_from(&after_pass);
+                    }
                 }
                 self.ruleset.add_with_shortcuts(&after_pass, &of_family(rest));
             } else {

@@ -2,6 +2,7 @@
 //! follows it.
 
 use super::*;
+use crate::nft::{Packet, PacketState, PacketVerdict, Payload, Ruleset};
 use crate::{Host, MeshAddresses};
 
 /// Adds a ClusterNetworkPolicy for all Pods of the namespace x, which may be invalid. `place` is its tier and priority.
@@ -194,4 +195,36 @@ fn policy_without_effect_has_warnings() {
         cluster.tiers.policies().iter().map(|it| cluster.why_tier_unused(it)).collect();
     let rule = "egress rule 0 of ClusterNetworkPolicy b names nodes, but none has these labels";
     assert_eq!(why, [None, Some(rule.into()), Some("ClusterNetworkPolicy c has no rules".into())]);
+}
+
+#[test]
+fn claim_under_a_pass_needs_both_the_following_rules_and_the_later_tiers() {
+    let address = "192.0.2.9".parse().unwrap();
+    for (following, later, is_allowed) in
+        [("Accept", "Accept", true), ("Accept", "Deny", false), ("Deny", "Accept", false)]
+    {
+        let rule = |action| format!("{{action: {action}, to: [{{networks: [192.0.2.0/24]}}]}}");
+        let mut cluster = base();
+        cluster.tiers.set_hosts([Host::new("9".into(), "nine", vec![address]).claimed()].into());
+        tier(
+            &mut cluster,
+            "first",
+            ADMIN,
+            &format!("egress: [{{action: Pass, to: [{{nodes: {{}}}}]}}, {}]", rule(following)),
+        );
+        tier(&mut cluster, "last", BASELINE, &format!("egress: [{}]", rule(later)));
+        let decision = egress(&cluster, Endpoint::Address(address));
+        assert_eq!(decision.starts_with("true"), is_allowed, "{following}, {later}: {decision}");
+        let packet = Packet {
+            from: "weft".into(),
+            to: "eth0".into(),
+            state: PacketState::New,
+            source: pod(&cluster, "x/a").addresses[0],
+            destination: address,
+            payload: Payload::Port(Protocol::Tcp, 80),
+            receiver: None,
+        };
+        let verdict = Ruleset::compile(&cluster, "weft", |_| true).run(&packet);
+        assert_eq!(verdict != PacketVerdict::Dropped, is_allowed, "{following}, {later}");
+    }
 }

@@ -28,7 +28,8 @@ pub(crate) fn arbitrary_cluster() -> impl Strategy<Value = Cluster> {
             };
             let mut cluster =
                 Cluster { mesh: has_networks.then(|| mesh.clone().into()), ..Cluster::default() };
-            (cluster.tiers.mesh, cluster.tiers.hosts) = (Some(mesh.into()), hosts.into());
+            cluster.tiers.mesh = Some(mesh.into());
+            cluster.tiers.set_hosts(hosts.into());
             for (name, labels) in NAMESPACES.into_iter().zip(namespaces) {
                 cluster.add([Object::Namespace(Namespace::new(name, labels))]).unwrap();
             }
@@ -60,9 +61,10 @@ pub(crate) fn hosts() -> impl Strategy<Value = Vec<Host>> {
     let host = |(node, address): (&'static str, &'static str)| {
         option::weighted(
             0.8,
-            labels().prop_map(move |labels| Host {
-                labels,
-                ..Host::new(node.into(), node, vec![address.parse().unwrap()])
+            (labels(), any::<bool>()).prop_map(move |(labels, is_claimed)| {
+                let host =
+                    Host { labels, ..Host::new(node.into(), node, vec![address.parse().unwrap()]) };
+                if is_claimed { host.claimed() } else { host }
             }),
         )
     };

@@ -133,7 +133,7 @@ impl Edit {
                     rules.remove(if first { 0 } else { rules.len() - 1 });
                 }
             }),
-            Self::SetHosts(hosts) => cluster.tiers.hosts = hosts.into(),
+            Self::SetHosts(hosts) => cluster.tiers.set_hosts(hosts.into()),
         }
     }
 }
