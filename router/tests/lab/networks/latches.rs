@@ -19,6 +19,13 @@ fn sum(counts: &str) -> u64 {
     counts.lines().map(|count| count.parse::<u64>().expect("a number")).sum()
 }
 
+/// Flushes h1 and breaks its `nft`, so that the daemon carries packets but repairs nothing. Returns the file to delete.
+fn flush_for_good(lab: &Lab) -> String {
+    let nft = lab.host_dir(1).join("bin/nft").display().to_string();
+    lab.shell(1, &format!("mkdir -p $(dirname {nft}); ln -s /bin/false {nft}; nft flush ruleset"));
+    nft
+}
+
 /// Checks that a latch of h1 drops the datagrams.
 #[track_caller]
 fn assert_latched(lab: &Lab, [from, to]: [&str; 2], address: &str) {
@@ -66,11 +73,9 @@ fn isolated_pod_neither_gets_nor_sends_anything_after_a_flush() {
     assert_latched(&lab, [&closed, near], "10.47.255.255");
     shell(&closed, &format!("ip link set eth0 address {mac}"));
 
-    // A daemon whose `nft` fails carries packets, but cannot repair anything.
     lab.launch(1, &DUAL_STACK);
     lab.settle(1);
-    let nft = lab.host_dir(1).join("bin/nft").display().to_string();
-    lab.shell(1, &format!("mkdir -p $(dirname {nft}); ln -s /bin/false {nft}; nft flush ruleset"));
+    let nft = flush_for_good(&lab);
     let (far, addresses) = &others[1];
     assert_latched(&lab, [far, &closed], &own[0]);
     assert_latched(&lab, [&closed, far], &addresses[0]);
@@ -167,4 +172,18 @@ fn deleted_latch_returns_with_a_warning() {
         [&lab.pod_namespace(1, "open"), &lab.pod_namespace(1, "closed")],
         &address,
     );
+}
+
+#[test]
+fn open_pod_gets_no_broadcast_from_an_isolated_network_of_another_node_after_a_flush() {
+    let lab = Lab::pair("latchfar", &[]);
+    lab.attach(1, "open", &[]);
+    lab.attach(1, "near", &["--network", "back"]);
+    lab.attach(2, "far", &["--network", "back"]);
+    lab.attach(2, "open", &[]);
+    lab.settle(1);
+    flush_for_good(&lab);
+    let open = [2, 1].map(|host| lab.pod_namespace(host, "open"));
+    assert_latched(&lab, [&lab.pod_namespace(2, "far"), &open[1]], "10.47.255.255");
+    Port::open(&open[0], 4000).reach(&Port::open(&open[1], 4000), "10.47.255.255");
 }
