@@ -1,5 +1,6 @@
 """Checks that policies hold through IPVS, and without the nftables tables."""
 
+import re
 import socket
 from pathlib import Path
 
@@ -39,6 +40,20 @@ def add_services(hosts: Hosts) -> None:
         run("nft", "table ip proxy { chain c { type nat hook postrouting priority 100; ct original ip daddr 10.96.0.3 masquerade; }; }")
 
 
+def drops_forged_source(hosts: Hosts) -> bool:
+    """Connects to a Service from the LAN, in the name of a Pod. Returns whether host 1 has dropped such a packet."""
+    source = hosts.addresses((2, "a"))[0]
+    hosts.ip(2, "route replace 10.96.0.1 via 10.99.0.1")
+    with inside(hosts.namespace(2)), socket.socket() as client:
+        client.setsockopt(socket.IPPROTO_IP, socket.IP_TRANSPARENT, 1)
+        client.bind((source, 0))
+        client.settimeout(1)
+        client.connect_ex(("10.96.0.1", PORT))
+    hosts.ip(2, "route delete 10.96.0.1")
+    with inside(hosts.namespace(1)):
+        return bool(re.search("packets [1-9]", run("nft", "list chain inet weft_nat balanced")))
+
+
 def ipvs(hosts: Hosts) -> None:
     """Applies one policy after the other. Each allows the connections through all Services, or none."""
     add_services(hosts)
@@ -61,6 +76,7 @@ def ipvs(hosts: Hosts) -> None:
             with inside(hosts.namespace(1)):
                 socket.create_connection((hosts.addresses(SERVERS[0])[0], PORT), PATIENCE).close()
             withdraw(hosts)
+    wait_until(PATIENCE, "a forged source passes a Service", drops_forged_source, hosts)
     hosts.ip(1, "link delete kube-ipvs0")
     with inside(hosts.namespace(1)):
         run("ipvsadm", "--clear")
@@ -73,6 +89,9 @@ def latches(hosts: Hosts) -> None:
     apply(hosts, hosts.folder, [policy("p", "default", {}, [{}], [{}])], 1, (1, 2))
     hosts.await_pings(CLIENT, SERVERS[0])
     hosts.await_no_warnings()
+    with inside(hosts.namespace(1)):
+        run("tc", "qdisc", "delete", "dev", "weft", "clsact")
+    wait_until(PATIENCE, "a deleted latch does not return", lambda: "latch of weft was deleted" in str(hosts.status(1)["warnings"]))
     hosts("kill", 1, "-9")
     with inside(hosts.namespace(1)):
         run("nft", "-f", "-", input="".join(f"delete {line}\n" for line in run("nft", "list", "tables").splitlines() if "weft" in line))
