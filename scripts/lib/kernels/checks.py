@@ -14,7 +14,7 @@ from pathlib import Path
 
 sys.dont_write_bytecode = True
 
-from guards import ipvs, latches  # noqa: E402
+from guards import held_stream, ipvs, latches  # noqa: E402
 from hosts import FLAGS, PATIENCE, PORT, Hosts  # noqa: E402
 from lab import Ends, Failed, gbps, inside, iperf, run, wait_until  # noqa: E402
 from policies import apply, cluster_policies, policy  # noqa: E402
@@ -432,6 +432,7 @@ CHECKS = {
     "Streams and policies work over VXLAN": functools.partial(kernel_path, "vxlan", "weft-vxlan4"),
     "Streams and policies work over plain routes": functools.partial(kernel_path, "route", "weft-route"),
     "Pods reach a LAN, an exit and a Pod's further address": networks,
+    "Only the client reopens a stream that gets masqueraded": held_stream,
     "Two LANs reach each other, and a silent one is noticed": sites,
     "Only the members of an isolated network reach each other": isolation,
     "Other networks and port 53 stay as they are": guest,

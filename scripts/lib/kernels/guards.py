@@ -1,4 +1,4 @@
-"""Checks that policies hold through IPVS, and without the nftables tables."""
+"""Checks the guards for packets on unusual ways: through IPVS, without the nftables tables, and on the former way of a stream."""
 
 import re
 import socket
@@ -101,3 +101,23 @@ def latches(hosts: Hosts) -> None:
     withdraw(hosts)
     if is_open:
         raise Failed("an isolated Pod answers without the rules")
+
+
+def held_stream(hosts: Hosts) -> None:
+    """Begins to masquerade a stream to the LAN of host 1. The server's packets to the former address must then be held."""
+    client = (2, "a")
+    held = f"src=192.168.7.50 dst={hosts.addresses(client)[0]} sport={PORT}"
+    with inside(hosts.namespace(*client)):
+        stream = socket.socket(type=socket.SOCK_DGRAM)
+
+    def is_listed(times: int) -> bool:
+        stream.sendto(b"x", ("192.168.7.50", PORT))
+        with inside(hosts.namespace(1)):
+            return any(flow.count(held) == times for flow in run("cat", "/proc/net/nf_conntrack").splitlines())
+
+    with stream:
+        for flags, times in ((["--keep-addresses"], 1), ([], 2)):
+            hosts("weft", 1, "route", "add", "192.168.7.0/24", *flags)
+            hosts("weft", 1, "wait")
+            wait_until(PATIENCE, f"no flow has {held} {times} times", is_listed, times)
+    hosts("weft", 1, "route", "remove", "192.168.7.0/24")
