@@ -29,12 +29,6 @@ pub(crate) fn send(socket: &Socket, request: Message, flags: u16) -> io::Result<
     first_error(&socket.recv_from_full()?.0).map_or(Ok(()), Err)
 }
 
-/// Returns whether the kernel has a filter with this place, priority and handle.
-pub(crate) fn has_filter(socket: &Socket, filter: TcMessage) -> bool {
-    let sent = socket.send(&encode(Message::GetTrafficFilter(filter), NLM_F_REQUEST), 0);
-    sent.and_then(|_| socket.recv_from_full()).is_ok_and(|(reply, _)| first_error(&reply).is_none())
-}
-
 /// Returns the qdisc `ingress` or `clsact` of an interface.
 pub(crate) fn queue(interface: u32, kind: &str) -> TcMessage {
     let mut queue = TcMessage::with_index(interface.cast_signed());

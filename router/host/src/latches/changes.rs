@@ -1,11 +1,11 @@
-//! The kernel's notifications about qdiscs and filters.
+//! The kernel's notifications about deleted qdiscs and filters.
 
 use std::collections::BTreeSet;
 use std::io;
 
 use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_ROUTE;
-use nix::libc::{MSG_DONTWAIT, RTNLGRP_TC};
+use nix::libc::{MSG_DONTWAIT, RTM_DELQDISC, RTM_DELTFILTER, RTNLGRP_TC};
 
 /// The length of a notification up to the end of the interface's index (`nlmsghdr` and `tcmsg`).
 const HEAD: usize = 24;
@@ -34,9 +34,11 @@ fn subscribe() -> io::Result<Socket> {
 fn read(socket: &Socket) -> Option<BTreeSet<u32>> {
     let (mut changed, mut head) = (BTreeSet::new(), [0; HEAD]);
     loop {
-        match socket.recv(&mut &mut head[..], MSG_DONTWAIT) {
-            Ok(_) => changed.insert(u32::from_ne_bytes(*head.last_chunk()?)),
-            Err(error) => return (error.kind() == io::ErrorKind::WouldBlock).then_some(changed),
-        };
+        if let Err(error) = socket.recv(&mut &mut head[..], MSG_DONTWAIT) {
+            return (error.kind() == io::ErrorKind::WouldBlock).then_some(changed);
+        }
+        if [RTM_DELQDISC, RTM_DELTFILTER].contains(&u16::from_ne_bytes([head[4], head[5]])) {
+            changed.insert(u32::from_ne_bytes(*head.last_chunk()?));
+        }
     }
 }

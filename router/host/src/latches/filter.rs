@@ -8,9 +8,10 @@ use netlink_packet_route::tc::{
     TcAttribute, TcBpfFlags, TcFilterBpfOption, TcHandle, TcMessage, TcOption,
 };
 use netlink_sys::Socket;
-use rtnetlink::packet_core::DefaultNla;
+use rtnetlink::packet_core::{DefaultNla, NLM_F_CREATE};
 
 use super::Pair;
+use super::program::{Latch, Senders};
 use crate::tc;
 
 /// The priority and the handle of the filters.
@@ -27,11 +28,25 @@ fn identity(interface: u32, place: TcHandle) -> TcMessage {
     filter
 }
 
-/// Returns whether an interface has a filter for each of these latches.
-pub(super) fn exist(socket: &Socket, interface: u32, latches: &Pair) -> bool {
-    let mut places = [tc::INGRESS, tc::EGRESS].into_iter().zip(latches);
-    places
-        .all(|(place, latch)| latch.is_none() || tc::has_filter(socket, identity(interface, place)))
+/// Gives a filter its program. The flags say whether it may be a new one.
+fn write(socket: &Socket, mut filter: TcMessage, latch: &Latch, flags: u16) -> io::Result<()> {
+    let program = latch.encode();
+    let length = u16::try_from(program.len() / 8).map_err(io::Error::other)?;
+    filter.attributes.push(TcAttribute::Options(vec![
+        TcOption::Other(DefaultNla::new(LENGTH, length.to_ne_bytes().into())),
+        TcOption::Other(DefaultNla::new(INSTRUCTIONS, program)),
+        TcOption::Bpf(TcFilterBpfOption::Flags(TcBpfFlags::DirectAction)),
+    ]));
+    tc::send(socket, Message::NewTrafficFilter(filter), flags)
+}
+
+/// Writes the latches into their filters again, and returns whether all of these exist. Older kernels cannot show a long program.
+pub(super) fn renew(socket: &Socket, interface: u32, latches: &Pair) -> bool {
+    [tc::INGRESS, tc::EGRESS].into_iter().zip(latches).all(|(place, latch)| {
+        latch
+            .as_ref()
+            .is_none_or(|latch| write(socket, identity(interface, place), latch, 0).is_ok())
+    })
 }
 
 /// Sets the latches of an interface. The kernel replaces each without a gap.
@@ -40,26 +55,23 @@ pub(super) fn set(socket: &Socket, interface: u32, latches: &Pair) -> io::Result
         ensure_queue(socket, interface)?;
     }
     for (place, latch) in [tc::INGRESS, tc::EGRESS].into_iter().zip(latches) {
-        let mut filter = identity(interface, place);
-        let Some(latch) = latch else {
-            // The error for a missing filter depends on what else is missing.
-            match tc::send(socket, Message::DelTrafficFilter(filter), 0) {
-                Err(error) if ![NotFound, InvalidInput, Unsupported].contains(&error.kind()) => {
-                    return Err(error);
-                }
-                _ => continue,
-            }
-        };
-        let program = latch.encode();
-        let length = u16::try_from(program.len() / 8).map_err(io::Error::other)?;
-        filter.attributes.push(TcAttribute::Options(vec![
-            TcOption::Other(DefaultNla::new(LENGTH, length.to_ne_bytes().into())),
-            TcOption::Other(DefaultNla::new(INSTRUCTIONS, program)),
-            TcOption::Bpf(TcFilterBpfOption::Flags(TcBpfFlags::DirectAction)),
-        ]));
-        tc::create(socket, Message::NewTrafficFilter(filter)).map_err(needs("cls_bpf"))?;
+        let filter = identity(interface, place);
+        match latch {
+            Some(latch) => write(socket, filter, latch, NLM_F_CREATE).map_err(needs("cls_bpf"))?,
+            None => delete(socket, filter)?,
+        }
     }
     Ok(())
+}
+
+/// Older kernels keep a filter whose program does not fit into the notification, so it first gets a short one.
+fn delete(socket: &Socket, filter: TcMessage) -> io::Result<()> {
+    let shortened = write(socket, filter.clone(), &Latch::From(Senders::default()), 0);
+    match shortened.and_then(|()| tc::send(socket, Message::DelTrafficFilter(filter), 0)) {
+        // The error for a missing filter depends on what else is missing.
+        Err(error) if [NotFound, InvalidInput, Unsupported].contains(&error.kind()) => Ok(()),
+        outcome => outcome,
+    }
 }
 
 /// Gives an interface the qdisc `clsact`. It replaces the qdisc `ingress` of the CNI plugin `bandwidth`, and gets its filter.

@@ -62,7 +62,7 @@ impl Interface {
         self.failure = None;
     }
 
-    /// Corrects the latches. `has_changed` tells from an index whether that interface may have other filters now. Returns
+    /// Corrects the latches. `has_changed` tells from an index whether that interface may have lost a qdisc or a filter. Returns
     /// whether a deleted latch was restored.
     pub(super) fn apply(
         &mut self,
@@ -100,7 +100,7 @@ impl Interface {
         }
         let lost = self
             .installed
-            .take_if(|latches| has_changed && !filter::exist(&socket, index, latches));
+            .take_if(|latches| has_changed && !filter::renew(&socket, index, latches));
         if self.installed.as_ref() != Some(&self.wanted) {
             self.installed = None;
             filter::set(&socket, index, &self.wanted)?;
@@ -138,7 +138,7 @@ mod tests {
             interface.want(latches.clone());
             let mut state_after = |seconds| {
                 interface.apply("lo", |_| false, start + Duration::from_secs(seconds));
-                (filter::exist(&socket, 1, &latches), interface.failure().is_some())
+                (filter::renew(&socket, 1, &latches), interface.failure().is_some())
             };
             assert_eq!([0, 9].map(&mut state_after), [(false, false); 2]);
             tc::create(&socket, Message::NewQueueDiscipline(tc::queue(1, "ingress"))).unwrap();
