@@ -208,6 +208,8 @@ pub(crate) enum Ending {
     Block,
     /// As [`Self::Drain`], and only the client can open the next flow. See [`hold`].
     Hold,
+    /// The same, if the client is the destination of the flow.
+    Reverse,
 }
 
 /// The kernel's connection tracking.
@@ -278,7 +280,7 @@ impl Conntrack {
                 let Some(flow) = read(message).filter(is_selected) else { return };
                 let Some(ending) = judge(&flow) else { return };
                 let seconds = if ending == Ending::Block { BLOCKING_TIME } else { DRAINING_TIME };
-                if ending == Ending::Hold && flow.hold(&mut self.deleting)
+                if flow.hold(&mut self.deleting, ending)
                     || ending != Ending::Delete && flow.drain(&mut self.deleting, seconds)
                 {
                     deleted += 1;

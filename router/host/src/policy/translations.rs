@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use ipnet::IpNet;
 use tracing::warn;
@@ -29,13 +30,13 @@ use crate::tables::{ALIASES, aliases_in, port_maps, protocol};
 pub(super) struct Former {
     aliases: Vec<IpNet>,
     host: HostState,
-    exit_users: BTreeSet<IpAddr>,
+    networks: Arc<NetworkState>,
 }
 
 impl Former {
-    pub(super) fn new(host: &HostState, networks: &NetworkState) -> Self {
+    pub(super) fn new(host: &HostState, networks: &Arc<NetworkState>) -> Self {
         let aliases = networks.gateway_to.iter().filter_map(|it| it.alias).collect();
-        Self { aliases, host: host.clone(), exit_users: networks.remote_exit_users.clone() }
+        Self { aliases, host: host.clone(), networks: networks.clone() }
     }
 
     /// Adds the translations of a table in the kernel. A firewall may have restored an old copy of it.
@@ -96,6 +97,17 @@ fn is_in(prefixes: &[IpNet], address: IpAddr) -> bool {
     prefixes.iter().any(|prefix| prefix.contains(&address))
 }
 
+fn is_routed(NetworkState { routes, .. }: &NetworkState, address: IpAddr) -> bool {
+    let mut prefixes = std::iter::successors(Some(IpNet::from(address)), IpNet::supernet);
+    !routes.is_empty() && prefixes.any(|prefix| routes.contains_key(&prefix))
+}
+
+/// Returns whether a Pod without a gateway reaches one of the host's LANs through another node.
+fn is_bridged(state: &NetworkState, source: IpAddr, destination: IpAddr) -> bool {
+    state.without_gateway.contains(&source)
+        && state.lans.iter().any(|lan| lan.contains(&destination))
+}
+
 /// Returns the Pods that publish the port of the host to which a flow was opened.
 fn publishers(host: &HostState, flow: &Flow) -> impl Iterator<Item = IpAddr> {
     let ports = host.published.iter().flatten().filter(|(port, pod)| {
@@ -112,9 +124,9 @@ impl Translations<'_> {
     pub(super) fn judge(&self, flow: &Flow) -> Option<Ending> {
         if flow.is_hold() {
             // The server's packets are no strays if the stream has returned to their way.
-            let is_of_server = is_in(self.ranges, flow.asked);
-            return (is_of_server && !self.needs_masquerading(flow.asked, flow.source))
-                .then_some(Ending::Delete);
+            let is_needed = self.needs_translation(flow.source, flow.asked)
+                || self.needs_translation(flow.asked, flow.source);
+            return (!is_needed).then_some(Ending::Delete);
         }
         // A TCP connection cannot survive a change of its translation. If it breaks, its program opens a new one.
         let is_connection = matches!(flow.payload, Payload::Port(Protocol::Tcp, _));
@@ -124,15 +136,27 @@ impl Translations<'_> {
         let is_untranslated = (flow.source, flow.asked) == (flow.answered, flow.destination);
         Some(if self.own.contains(&flow.destination) {
             Ending::Delete
-        } else if is_untranslated && self.needs_masquerading(flow.source, flow.asked) {
+        } else if is_untranslated && self.needs_translation(flow.source, flow.asked) {
             Ending::Hold
+        } else if is_untranslated
+            && self.needs_translation(flow.asked, flow.source)
+            && (self.has_lost_exit(flow) || self.has_left_mesh(flow))
+        {
+            Ending::Reverse
         } else {
             Ending::Drain
         })
     }
 
-    fn needs_masquerading(&self, client: IpAddr, server: IpAddr) -> bool {
-        is_in(self.ranges, client) && self.masquerades(client, server) == Some(true)
+    fn needs_translation(&self, client: IpAddr, server: IpAddr) -> bool {
+        is_in(self.ranges, client)
+            && (self.is_alias(client, server) || self.masquerades(client, server) == Some(true))
+    }
+
+    /// Returns whether this host translates the address of a server.
+    fn is_alias(&self, client: IpAddr, server: IpAddr) -> bool {
+        let mut aliases = self.networks.gateway_to.iter().filter_map(|route| route.alias);
+        aliases.any(|alias| alias.contains(&server)) && !self.networks.takes_detour(client, server)
     }
 
     /// Returns whether an inbound TCP connection is older than its Pod's exit. No handshake comes in through an exit.
@@ -171,16 +195,14 @@ impl Translations<'_> {
         match is_inside {
             [true, false] if has_other_source && self.is_of_former_user(flow) => true,
             [true, false] => {
-                let is_alias =
-                    routes().filter_map(|it| it.alias).any(|alias| alias.contains(&flow.asked))
-                        && !self.networks.takes_detour(flow.source, flow.asked);
+                let is_alias = self.is_alias(flow.source, flow.asked);
                 if is_alias != is_redirected {
                     return is_alias || is_in(&self.former.aliases, flow.asked);
                 }
                 self.masquerades(flow.source, flow.destination)
                     .is_some_and(|it| it != has_other_source)
             }
-            [false, true] if self.has_lost_exit(flow) => true,
+            [false, true] if self.has_lost_exit(flow) || self.has_left_mesh(flow) => true,
             [false, true] => match routes()
                 .find_map(|it| it.alias.filter(|_| it.network.contains(&flow.source)))
             {
@@ -203,7 +225,7 @@ impl Translations<'_> {
     /// Returns whether a flow belongs to a Pod whose exit this host no longer is. The server's packets would keep the
     /// Pod's own host from translating it.
     fn is_of_former_user(&self, flow: &Flow) -> bool {
-        self.former.exit_users.contains(&flow.source)
+        self.former.networks.remote_exit_users.contains(&flow.source)
             && !self.networks.remote_exit_users.contains(&flow.source)
             && self.networks.departure(flow.source, flow.destination) == Departure::Usual
     }
@@ -218,24 +240,31 @@ impl Translations<'_> {
             && !returns.iter().chain(routes.keys()).any(|prefix| prefix.contains(&flow.source))
     }
 
-    /// Returns whether a Pod without a gateway reaches one of the host's LANs through another node.
-    fn is_bridged(&self, source: IpAddr, destination: IpAddr) -> bool {
-        self.networks.without_gateway.contains(&source)
-            && self.networks.lans.iter().any(|lan| lan.contains(&destination))
+    /// Returns the same for a stream that has come through another gateway, from a LAN which this host now reaches itself.
+    fn has_left_mesh(&self, flow: &Flow) -> bool {
+        let (pod, server) = (flow.asked, flow.source);
+        let takes_mesh = |state: &NetworkState| {
+            let is_gateway = || matches!(state.departure(pod, server), Departure::Lan { .. });
+            state.takes_detour(pod, server)
+                || is_routed(state, server)
+                || is_bridged(state, pod, server) && !is_gateway()
+        };
+        matches!(flow.payload, Payload::Port(Protocol::Udp, _))
+            && flow.mark & FROM_OUTSIDE == 0
+            && self.networks.lans.iter().any(|lan| lan.contains(&server))
+            && !self.own.contains(&server)
+            && takes_mesh(&self.former.networks)
+            && !takes_mesh(self.networks)
+            && self.needs_translation(pod, server)
     }
 
     /// Returns whether a flow out of the mesh gets the host's address; `None` if Weft has no rule for it.
     fn masquerades(&self, source: IpAddr, destination: IpAddr) -> Option<bool> {
-        let routes = &self.networks.routes;
         let is_on_link = match destination {
             IpAddr::V4(ip) => ip.is_broadcast(),
             IpAddr::V6(ip) => ip.is_unicast_link_local(),
         };
-        let mut prefixes = std::iter::successors(Some(IpNet::from(destination)), IpNet::supernet);
-        if is_on_link
-            || destination.is_multicast()
-            || !routes.is_empty() && prefixes.any(|it| routes.contains_key(&it))
-        {
+        if is_on_link || destination.is_multicast() || is_routed(self.networks, destination) {
             return None;
         }
         match self.networks.departure(source, destination) {
@@ -245,7 +274,7 @@ impl Translations<'_> {
             Departure::ExitHere => Some(true),
             Departure::Refused | Departure::Usual => (self.host.masquerade
                 && self.host.exempt.binary_search(&source).is_err()
-                && !self.is_bridged(source, destination))
+                && !is_bridged(self.networks, source, destination))
             .then_some(true),
         }
     }
@@ -263,7 +292,7 @@ mod tests {
         let (with, without) =
             (HostState { published, ..HostState::default() }, HostState::default());
         let judge = |before: &HostState, host: &HostState, destination| {
-            let networks = &NetworkState::default();
+            let networks = &Arc::<NetworkState>::default();
             let (ranges, former) =
                 (&["10.32.0.0/12".parse().unwrap()], &Former::new(before, networks));
             let translations = Translations { ranges, host, networks, former, own: &[own].into() };

@@ -103,6 +103,7 @@ pub(crate) fn networks(
             sites::add_returns(&mut table, range, state);
         }
         state.detours.iter().for_each(|it| sites::add_detours(&mut table, range, state, it));
+        sites::mark_inbound(&mut table, bridge, range, state);
         add_gateway(&mut table, bridge, range.trunc(), &state.gateway_to, rewrites);
         sites::add_sites(&mut table, bridge, range, state);
         if state.has_exits {

@@ -139,6 +139,15 @@ fn stream_with_a_partner_leaves_its_former_exit() {
 }
 
 #[test]
+fn stream_that_a_partner_has_reopened_leaves_its_detour() {
+    let gateways = [2, 3].map(|host| Step::Route(host, Some(Mode::Masquerade)));
+    let changes =
+        [Step::Attach(0, pod(2)), Step::Cable(2, false), Step::Forget(2), Step::Cable(2, true)];
+    let mesh = Mesh { partners: true, ..Mesh::default() };
+    holds_for(&[Target::Device(0)], mesh, gateways.into_iter().chain(changes).collect());
+}
+
+#[test]
 fn connection_to_a_node_port_survives_the_start_of_a_vpn() {
     let vpn = |kind| Step::Software(2, Software::Vpn(kind));
     let pods = [Step::Attach(0, pod(2)), Step::Attach(1, pod(1))];

@@ -8,12 +8,15 @@ use weft_policy::Protocol;
 use weft_policy::nft::{ENDING, Payload};
 
 use super::{
-    ASSURED, DELETE, DRAINING_TIME, Flow, NEW, SEEN_REPLY, STATUS, TIMEOUT, TUPLE_ORIG, TUPLE_REPLY,
+    ASSURED, DELETE, DRAINING_TIME, Ending, Flow, NEW, SEEN_REPLY, STATUS, TIMEOUT, TUPLE_ORIG,
+    TUPLE_REPLY,
 };
 use crate::netfilter::netlink::{ACK, CREATE, EXCLUSIVE, Netfilter, Request, Subsystem};
 
 /// The seconds for which the server is held. WireGuard's usual keepalive takes 25.
 const HOLDING_TIME: u32 = 30;
+/// The same if it has opened the flow. It may be a client, whose stream pauses for that long.
+const REVERSING_TIME: u32 = 10;
 
 /// A packet can open a flow between the deletion and the creation of an entry.
 const ATTEMPTS: usize = 5;
@@ -24,8 +27,13 @@ impl Flow {
         self.status & ENDING != 0 && self.original == self.reply
     }
 
-    /// Replaces a UDP flow by holds. Returns whether that has worked.
-    pub(super) fn hold(&self, netlink: &mut Netfilter) -> bool {
+    /// Replaces a UDP flow by holds, if it is to end so. Returns whether that has worked.
+    pub(super) fn hold(&self, netlink: &mut Netfilter, ending: Ending) -> bool {
+        let (client, server, seconds) = match ending {
+            Ending::Hold => (&self.original, &self.reply, HOLDING_TIME),
+            Ending::Reverse => (&self.reply, &self.original, REVERSING_TIME),
+            Ending::Delete | Ending::Drain | Ending::Block => return false,
+        };
         let status = (self.status | SEEN_REPLY | ASSURED | ENDING).to_be_bytes();
         let mut hold = |tuple: &[u8], seconds: u32| {
             let request = |kind, flags| {
@@ -44,7 +52,7 @@ impl Flow {
         };
         matches!(self.payload, Payload::Port(Protocol::Udp, _))
             && self.zone.is_none()
-            && hold(&self.original, DRAINING_TIME)
-            && hold(&self.reply, HOLDING_TIME)
+            && hold(client, DRAINING_TIME)
+            && hold(server, seconds)
     }
 }

@@ -2,7 +2,7 @@
 
 use ipnet::IpNet;
 use weft_desired::networks::{Detours, NetworkState};
-use weft_layout::marks::{LASTING_WAY, OWN_STREAM, THROUGH_MESH, Way};
+use weft_layout::marks::{FROM_OUTSIDE, LASTING_WAY, OWN_STREAM, THROUGH_MESH, Way};
 
 use super::{
     ADMISSION, ALIASES, BACK, Builder, DIVERT, FORTH, OUTWARD, OWN_DIVERT, SOURCES, divert, exits,
@@ -29,6 +29,19 @@ pub(super) fn add_returns(table: &mut Builder, range: &IpNet, state: &NetworkSta
     // Other software may save the mark of the daemon's own streams in their connections.
     let is_other = format!("meta mark & {LASTING_WAY:#x} != {:#x}", OWN_STREAM & LASTING_WAY);
     table.rule(OWN_DIVERT, format!("{to_outside} ct direction reply {is_other} {}", divert()));
+}
+
+/// Marks the streams that a LAN opens through this host. Those through another gateway may belong to a server instead.
+pub(super) fn mark_inbound(table: &mut Builder, bridge: &str, range: &IpNet, state: &NetworkState) {
+    if state.lans.is_empty() || state.served.is_empty() {
+        return;
+    }
+    let (ip, range) = (table.select(range), range.trunc());
+    let lans = table.prefixes("near_lans", state.lans.iter().copied());
+    let is_inbound =
+        format!("meta iif != 0 iifname != \"{bridge}\" {ip} saddr {lans} {ip} daddr {range}");
+    let mark = format!("ct mark & 0xff == 0 ct mark set ct mark | {FROM_OUTSIDE:#x}");
+    table.rule(SOURCES, format!("meta l4proto 17 {is_inbound} {mark}"));
 }
 
 /// Lets the containers and virtual machines on the host's other bridges reach the announced networks.
