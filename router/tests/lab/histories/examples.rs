@@ -139,12 +139,25 @@ fn stream_with_a_partner_leaves_its_former_exit() {
 }
 
 #[test]
-fn stream_that_a_partner_has_reopened_leaves_its_detour() {
+fn stream_that_a_partner_has_reopened_takes_a_detour_and_leaves_it() {
     let gateways = [2, 3].map(|host| Step::Route(host, Some(Mode::Masquerade)));
-    let changes =
-        [Step::Attach(0, pod(2)), Step::Cable(2, false), Step::Forget(2), Step::Cable(2, true)];
+    let changes = [
+        Step::Attach(0, pod(2)),
+        Step::Switch(2, false),
+        Step::Forget(2),
+        Step::Switch(2, true),
+        Step::Route(3, None),
+    ];
     let mesh = Mesh { partners: true, ..Mesh::default() };
     holds_for(&[Target::Device(0)], mesh, gateways.into_iter().chain(changes).collect());
+}
+
+#[test]
+fn stream_that_a_partner_has_reopened_moves_to_the_own_host() {
+    let route = |host| Step::Route(host, Some(Mode::Masquerade));
+    let bridged = Step::Attach(0, Pod { has_gateway: false, ..pod(3) });
+    let steps = vec![route(2), bridged, Step::Forget(3), Step::Expose(3, true), route(3)];
+    holds_for(&[Target::Device(0)], Mesh { partners: true, ..Mesh::default() }, steps);
 }
 
 #[test]

@@ -33,7 +33,7 @@ pub(super) fn add_returns(table: &mut Builder, range: &IpNet, state: &NetworkSta
 
 /// Marks the streams that a LAN opens through this host. Those through another gateway may belong to a server instead.
 pub(super) fn mark_inbound(table: &mut Builder, bridge: &str, range: &IpNet, state: &NetworkState) {
-    if state.lans.is_empty() || state.served.is_empty() {
+    if state.lans.is_empty() || state.served.is_empty() && state.sites.is_none() {
         return;
     }
     let (ip, range) = (table.select(range), range.trunc());
@@ -111,6 +111,10 @@ pub(super) fn add_detours(
     // The other gateway translates the alias.
     table.rule(ALIASES, format!("{local} {ip} daddr {prefixes} return"));
     table.rule(FORTH, format!("{local} {ip} daddr {prefixes} jump {DETOUR}"));
+    // A server may have opened the stream, through the other gateway. The status bit is `IPS_DST_NAT`.
+    let is_from_mesh =
+        format!("meta l4proto 17 ct mark & {FROM_OUTSIDE:#x} == 0 ct status & 0x20 == 0");
+    table.rule(BACK, format!("{ip} daddr {prefixes} {local} {is_from_mesh} {}", divert()));
     if state.has_exits {
         let users = table.addresses("detour_users", &detours.exit_users);
         for condition in exits::conditions(table, state) {
