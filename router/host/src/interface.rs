@@ -207,6 +207,7 @@ impl Interface<'_> {
                 }
             }
             Role::Port(bridge, options) => {
+                crate::latches::close_uplink(self.name, index, *bridge);
                 set(basics.controller(*bridge).build()).await.map_err(refused())?;
                 let port = LinkBridgePort::new(index);
                 let port = options.iter().cloned().fold(port, |port, it| port.append_info_data(it));

@@ -1,14 +1,14 @@
 //! Puts the latches of one interface into the kernel.
 
 use std::io;
-use std::io::ErrorKind::{InvalidInput, NotFound, Unsupported};
+use std::io::ErrorKind::{AlreadyExists, InvalidInput, NotFound, Unsupported};
 
 use netlink_packet_route::RouteNetlinkMessage as Message;
 use netlink_packet_route::tc::{
     TcAttribute, TcBpfFlags, TcFilterBpfOption, TcHandle, TcMessage, TcOption,
 };
 use netlink_sys::Socket;
-use rtnetlink::packet_core::{DefaultNla, NLM_F_CREATE};
+use rtnetlink::packet_core::{DefaultNla, NLM_F_CREATE, NLM_F_EXCL};
 
 use super::Pair;
 use super::program::{Latch, Senders};
@@ -62,6 +62,20 @@ pub(super) fn set(socket: &Socket, interface: u32, latches: &Pair) -> io::Result
         }
     }
     Ok(())
+}
+
+/// Gives a port the latch for all frames, if the bridge has a latch and the port has none.
+pub(super) fn close_like(socket: &Socket, bridge: u32, port: u32) -> io::Result<()> {
+    let exists = |outcome: &io::Result<()>| {
+        outcome.as_ref().is_err_and(|error| error.kind() == AlreadyExists)
+    };
+    // With this flag alone, the kernel neither creates nor changes a filter.
+    if !exists(&write(socket, identity(bridge, tc::INGRESS), &Latch::All, NLM_F_EXCL)) {
+        return Ok(());
+    }
+    ensure_queue(socket, port)?;
+    let outcome = write(socket, identity(port, tc::EGRESS), &Latch::All, NLM_F_CREATE | NLM_F_EXCL);
+    if exists(&outcome) { Ok(()) } else { outcome }
 }
 
 /// Older kernels keep a filter whose program does not fit into the notification, so it first gets a short one.

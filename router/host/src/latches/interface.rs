@@ -62,6 +62,11 @@ impl Interface {
         self.failure = None;
     }
 
+    /// Notes that it may have a latch that it does not need.
+    pub(super) fn invalidate_absence(&mut self) {
+        self.installed.take_if(|latches| *latches == Pair::default());
+    }
+
     /// Corrects the latches. `has_changed` tells from an index whether that interface may have lost a qdisc or a filter. Returns
     /// whether a deleted latch was restored.
     pub(super) fn apply(

@@ -12,6 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
+use netlink_sys::Socket;
+use netlink_sys::protocols::NETLINK_ROUTE;
+use tracing::warn;
 use weft_api::diagnosis::Diagnosis;
 use weft_desired::policy::PolicyState;
 use weft_layout::{ROUTE_PORT, TAP_NAME};
@@ -24,6 +27,9 @@ use program::Latch;
 
 /// A program has at most 4,096 instructions, and needs two for each sender.
 const MAX_SENDERS: usize = 2000;
+
+/// The ports that lead to other nodes.
+const UPLINKS: [&str; 4] = [TAP_NAME, "weft-vxlan4", "weft-vxlan6", ROUTE_PORT];
 
 /// The latches of an interface, for arriving and for leaving frames.
 type Pair = [Option<Latch>; 2];
@@ -83,7 +89,7 @@ impl Latches {
             let leaving = is_isolated.then_some(Latch::All);
             want(name, [arriving, leaving.or_else(|| at_open_pods.clone())], port.is_chained);
         }
-        for name in [TAP_NAME, "weft-vxlan4", "weft-vxlan6", ROUTE_PORT] {
+        for name in UPLINKS {
             want(name, [None, others.clone()], false);
         }
         want(bridge, [(!routed.is_empty()).then_some(Latch::ToHost(routed)), None], false);
@@ -106,9 +112,14 @@ impl Latches {
         self.apply(now);
     }
 
-    /// Notes that the port with this name may be a new interface.
-    pub(crate) fn invalidate(&mut self, name: &str) {
-        self.interfaces.get_mut(name).into_iter().for_each(Interface::invalidate);
+    /// Notes that these ports of Pods, and those to other nodes, may be new interfaces.
+    pub(crate) fn invalidate(&mut self, ports: &[String]) {
+        for name in ports {
+            self.interfaces.get_mut(name).into_iter().for_each(Interface::invalidate);
+        }
+        for name in UPLINKS {
+            self.interfaces.get_mut(name).into_iter().for_each(Interface::invalidate_absence);
+        }
     }
 
     /// Corrects the kernel's latches. The rules that open them must be in force.
@@ -120,5 +131,16 @@ impl Latches {
                 self.restored = Some(name.clone());
             }
         }
+    }
+}
+
+/// Latches a port to other nodes before it joins a bridge with isolated senders. The TAP is new at each start, and carries
+/// frames before the first rules are installed. [`Latches`] then narrows or deletes this latch.
+pub(crate) fn close_uplink(name: &str, port: u32, bridge: u32) {
+    if UPLINKS.contains(&name)
+        && let Err(error) =
+            Socket::new(NETLINK_ROUTE).and_then(|socket| filter::close_like(&socket, bridge, port))
+    {
+        warn!(%error, name, "cannot put a latch on a new port");
     }
 }

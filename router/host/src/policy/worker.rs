@@ -153,7 +153,7 @@ impl Worker {
                         let _ = reply.send(Ok(()));
                     }
                     Request::Interfaces(ports) => {
-                        ports.iter().for_each(|port| self.kernel.latches.invalidate(port));
+                        self.kernel.latches.invalidate(&ports);
                         self.kernel.apply_latches(false);
                     }
                     Request::Latch(reply) => {

@@ -187,3 +187,24 @@ fn open_pod_gets_no_broadcast_from_an_isolated_network_of_another_node_after_a_f
     assert_latched(&lab, [&lab.pod_namespace(2, "far"), &open[1]], "10.47.255.255");
     Port::open(&open[0], 4000).reach(&Port::open(&open[1], 4000), "10.47.255.255");
 }
+
+#[test]
+fn daemon_that_starts_after_a_flush_carries_nothing_of_an_isolated_pod() {
+    let lab = Lab::pair("latchstart", &[]);
+    lab.attach(1, "closed", &["--namespace", "x"]);
+    let address = lab.attach(2, "open", &[]).remove(0);
+    lab.await_ping(1, "closed", &address);
+    lab.weft_ok(1, &["policy", "apply", "-f", "-"], &policy("closed", CLOSED));
+    lab.ok(["kill", "1", "-9"]);
+    let nft = flush_for_good(&lab);
+    lab.launch(1, &[]);
+    assert_latched(
+        &lab,
+        [&lab.pod_namespace(1, "closed"), &lab.pod_namespace(2, "open")],
+        &address,
+    );
+    lab.shell(1, &format!("rm {nft}"));
+    lab.settle(1);
+    lab.command(1, "policy delete x/closed");
+    lab.await_ping(1, "closed", &address);
+}
