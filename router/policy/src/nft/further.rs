@@ -68,7 +68,12 @@ impl Ruleset {
         let untracked = |end, prefix| {
             Line::new(vec![Match::Untracked, Match::Prefix(end, prefix)], Action::Drop(UNTRACKED))
         };
-        let mut lines = Vec::new();
+        let isolated = prefixes(ports).filter(|(_, port, _)| {
+            self.restricts(port, Direction::Egress) || self.restricts(port, Direction::Ingress)
+        });
+        let mut lines = Vec::from_iter(isolated.flat_map(|(.., prefix)| {
+            [End::Source, End::Destination].map(|end| untracked(end, prefix))
+        }));
         for (direction, end) in
             [(Direction::Egress, End::Source), (Direction::Ingress, End::Destination)]
         {
@@ -78,10 +83,6 @@ impl Ruleset {
             {
                 if let Some(jump) = self.jump_of(port, |family| map_name(direction, family)) {
                     lines.push(Line::new(vec![Match::Prefix(end, prefix)], jump));
-                    lines.splice(
-                        ..0,
-                        [End::Source, End::Destination].map(|it| untracked(it, prefix)),
-                    );
                 }
             }
         }

@@ -161,6 +161,17 @@ fn stream_that_a_partner_has_reopened_moves_to_the_own_host() {
 }
 
 #[test]
+fn further_address_of_an_open_pod_keeps_its_connections_when_tracking_is_lost() {
+    let steps = vec![
+        Step::Attach(0, pod(2)),
+        Step::Attach(1, Pod { is_router: true, ..pod(1) }),
+        Step::Attach(2, Pod { networks: 1, ..pod(1) }),
+        Step::Forget(1),
+    ];
+    holds_for(&[Target::Further(1)], Mesh { networks: true, ..Mesh::default() }, steps);
+}
+
+#[test]
 fn connection_to_a_node_port_survives_the_start_of_a_vpn() {
     let vpn = |kind| Step::Software(2, Software::Vpn(kind));
     let pods = [Step::Attach(0, pod(2)), Step::Attach(1, pod(1))];
