@@ -258,7 +258,7 @@ pub(crate) fn register(key: &Key) -> Option<Vec<u8>> {
     Some(match key {
         Key::Address(address) | Key::Raw(address) => octets(*address),
         Key::Prefix(_) | Key::Range(..) | Key::RawRange(..) => return None,
-        Key::Pod(number) => number.to_ne_bytes().to_vec(),
+        Key::Pod(number) | Key::Mark(number) => number.to_ne_bytes().to_vec(),
         Key::Protocol(protocol) => vec![protocol.number()],
         Key::Port(port) => port.to_be_bytes().to_vec(),
         Key::Interface(name) => {
@@ -290,7 +290,7 @@ pub(crate) fn octets(address: IpAddr) -> Vec<u8> {
 pub(crate) fn encode(value: &Value) -> Vec<u8> {
     match value {
         Value::Jump(chain) => name(chain),
-        Value::Pod(number) => number.to_ne_bytes().to_vec(),
+        Value::Pod(number) | Value::Mark(number) => number.to_ne_bytes().to_vec(),
         Value::Mac(mac) => mac.to_vec(),
         Value::Target(address, port) => {
             [&octets(*address)[..], &port.to_be_bytes(), &[0; 2]].concat()

@@ -15,7 +15,8 @@ use crate::firewall::dropped::{sample_forwarded, sample_routed};
 use crate::forwarding::Routers;
 use crate::sysctl::is_rp_filter_strict;
 use crate::tables::{
-    add_dns_port, add_transit, balanced, host_nat, host_without_nat, latch_reminder, local_networks,
+    add_dns_port, add_latch_reminder, add_transit, balanced, host_nat, host_without_nat,
+    local_networks,
 };
 
 /// The tables of policies and ports, and the state that they enforce.
@@ -158,9 +159,6 @@ impl Rules<'_> {
     pub(super) fn nat(&self, parts: &NatParts) -> Option<Table<String>> {
         let Options { bridge, ranges, .. } = self.options;
         let mut table = parts.networks.clone().unwrap_or_else(|| Table::new(&NAT));
-        if parts.has_latches {
-            table.merge(latch_reminder(bridge));
-        }
         if let Some((host, routers)) =
             parts.host.as_ref().filter(|(host, _)| !host.addresses.is_empty())
         {
@@ -183,6 +181,9 @@ impl Rules<'_> {
             } else {
                 table.merge(host_without_nat(bridge, host, routers));
             }
+        }
+        if parts.has_latches {
+            add_latch_reminder(&mut table, bridge);
         }
         Some(table.linked()).filter(|table| !table.chains.is_empty())
     }

@@ -1,29 +1,53 @@
 //! The rules that open the latches, by a bit in the mark of each packet.
+//!
+//! Each takes the bit from a map. In a flush, Linux 7.3 empties all maps at once, also those of the policies, but rules go on
+//! running until it has removed their hooks one by one.
 
 use weft_layout::marks::PASSED;
-use weft_layout::rules::{LATCH, NAT};
-use weft_policy::nft::Table;
+use weft_layout::rules::LATCH;
+use weft_policy::nft::{Key, Table, Value};
 
 use super::masquerade::UNTRANSLATED;
+
+/// The statement that sets the bit in a mark without other bits.
+const OPEN_PLAIN: &str = "meta mark set meta mark map @plain_marks";
+
+/// Adds the maps, and returns the rules that set the bit and accept the packet. Most packets need only the first.
+fn opening(table: &mut Table<String>, condition: &str) -> [String; 2] {
+    let maps = [
+        ("plain_marks", "mark", Value::Mark(PASSED)),
+        ("other_marks", "verdict", Value::Jump("open".to_owned())),
+    ];
+    for (name, kind, value) in maps {
+        table.add_set(name, &format!("type mark : {kind}"), []);
+        for mark in [0, PASSED] {
+            table.insert(name, Key::Mark(mark), Some(value.clone()));
+        }
+    }
+    table.append("open", [format!("meta mark set meta mark | {PASSED:#x} accept")]);
+    [
+        format!("{condition} {OPEN_PLAIN} accept"),
+        format!("{condition} meta mark & {PASSED:#x} vmap @other_marks"),
+    ]
+}
 
 /// Returns the content of [`LATCH`].
 pub(crate) fn latch() -> Table<String> {
     let mut table = Table::new(&LATCH);
-    let open = format!("meta mark set meta mark | {PASSED:#x}");
     // Comparing the bridge's name needs a further module. Its ports are `wv*` and `weft-*`, unlike `wlan0` or `wan`.
-    table.append("to_ports", [format!(r#"oifname "w*" oifname != "wl*" oifname != "wa*" {open}"#)]);
+    let rules = opening(&mut table, r#"oifname "w*" oifname != "wl*" oifname != "wa*""#);
+    table.append("to_ports", rules);
     // Routing rules of other software may compare the whole mark. So any mark opens the latch of the bridge itself.
-    table.append("to_host", [format!("iifname \"wv*\" meta mark 0 meta mark set {PASSED:#x}")]);
+    table.append("to_host", [format!("iifname \"wv*\" {OPEN_PLAIN}")]);
     table
 }
 
-/// Returns the part of [`NAT`] that sets the bit again. Bridged packets pass the postrouting rules of other software after
+/// Lets the table of translations set the bit again. Bridged packets pass the postrouting rules of other software after
 /// [`LATCH`], and these may replace the mark.
-pub(crate) fn latch_reminder(bridge: &str) -> Table<String> {
-    let mut table = Table::new(&NAT);
-    table.append(
-        UNTRANSLATED,
-        [format!("oifname \"{bridge}\" meta mark set meta mark | {PASSED:#x} return")],
-    );
-    table
+pub(crate) fn add_latch_reminder(table: &mut Table<String>, bridge: &str) {
+    let to_bridge = format!("oifname \"{bridge}\"");
+    let rules = opening(table, &to_bridge);
+    let chain = table.chains.entry(UNTRANSLATED.to_owned()).or_default();
+    chain.retain(|rule| *rule != format!("{to_bridge} return"));
+    chain.splice(..0, rules);
 }

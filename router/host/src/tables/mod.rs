@@ -23,7 +23,7 @@ mod tests;
 mod transit;
 mod vxlan;
 
-pub(crate) use latch::{latch, latch_reminder};
+pub(crate) use latch::{add_latch_reminder, latch};
 pub(crate) use masquerade::{OUTSIDE, masquerade};
 pub(crate) use nat::{balanced, host_nat, host_without_nat};
 pub(crate) use networks::{ALIASES, aliases_in, evidence, local_networks, networks};

@@ -46,6 +46,8 @@ pub enum Key {
     Prefix(IpNet),
     /// The number of a Pod; see [`super::pod_number`].
     Pod(u32),
+    /// A packet's mark.
+    Mark(u32),
     /// The number of a protocol.
     Protocol(Protocol),
     /// A port of a protocol.
@@ -76,6 +78,8 @@ pub enum Value {
     Jump(String),
     /// The number of a Pod.
     Pod(u32),
+    /// A packet's mark.
+    Mark(u32),
     /// A MAC address.
     Mac([u8; 6]),
     /// An address and a port.
@@ -304,6 +308,7 @@ impl fmt::Display for Listed<'_> {
                 None => write!(f, "{comma}{key}"),
                 Some(Value::Jump(chain)) => write!(f, "{comma}{key} : jump {chain}"),
                 Some(Value::Pod(number)) => write!(f, "{comma}{key} : {}", Key::Pod(*number)),
+                Some(Value::Mark(mark)) => write!(f, "{comma}{key} : {}", Key::Mark(*mark)),
                 Some(Value::Target(address, port)) => {
                     write!(f, "{comma}{key} : {address} . {port}")
                 }
@@ -327,6 +332,7 @@ impl fmt::Display for Key {
             Self::Prefix(prefix) => write!(f, "{prefix}"),
             // A packet's priority has two numbers of 16 bits.
             Self::Pod(number) => write!(f, "{:x}:{:x}", number >> 16, number & 0xffff),
+            Self::Mark(mark) => write!(f, "{mark:#x}"),
             Self::Protocol(protocol) => write!(f, "{}", protocol.number()),
             Self::Port(port) => write!(f, "{port}"),
             Self::Interface(name) => write!(f, "\"{name}\""),

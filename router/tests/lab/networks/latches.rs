@@ -8,7 +8,7 @@ use nix::unistd::Pid;
 use super::datagrams::Port;
 use super::{MASQUERADED, shell};
 use crate::denial::assert_dropped;
-use crate::harness::{DUAL_STACK, Lab};
+use crate::harness::{DUAL_STACK, Lab, Promise};
 use crate::policies::policy;
 use crate::tiers::admin;
 use crate::waits::await_text;
@@ -207,4 +207,27 @@ fn daemon_that_starts_after_a_flush_carries_nothing_of_an_isolated_pod() {
     lab.settle(1);
     lab.command(1, "policy delete x/closed");
     lab.await_ping(1, "closed", &address);
+}
+
+#[test]
+fn nothing_passes_at_the_instant_of_a_flush() {
+    let lab = Lab::single("latchnow", &[]);
+    lab.command(1, "expose");
+    let [_, to] = ["a", "b"].map(|pod| lab.attach(1, pod, &["--namespace", "x"]).remove(0));
+    let [client, server] = ["a", "b"].map(|pod| Port::open(&lab.pod_namespace(1, pod), 5000));
+    client.reach(&server, &to);
+    lab.weft_ok(1, &["policy", "apply", "-f", "-"], &policy("closed", CLOSED));
+    lab.ok(["kill", "1", "-9"]);
+    server.senders();
+    // As in a repair, the policies return first.
+    const FLUSHES: &str = r#"first=$(nft list table inet weft_policy)
+        rest=$(nft list table inet weft_nat; nft list table bridge weft_latch); conntrack -F
+        for _ in $(seq 40); do nft flush ruleset; echo "$first" | nft -f -; echo "$rest" | nft -f -; done"#;
+    std::thread::scope(|scope| {
+        let flushes = scope.spawn(|| lab.shell(1, FLUSHES));
+        while !flushes.is_finished() {
+            client.send(&to);
+        }
+    });
+    Promise::Isolation.check(|| assert_eq!(server.senders().len(), 0));
 }
