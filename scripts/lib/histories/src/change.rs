@@ -168,8 +168,20 @@ impl Change {
             && self.before.has_alias(flow) == self.after.has_alias(flow);
         let is_on_the_way = |host| self.after.may_pass(flow, host);
         is_unchanged
-            && !Exemption::HostOnTheWay
-                .skips_if(self.step.disturbed_host().is_some_and(is_on_the_way))
+            && !Exemption::HostOnTheWay.skips_if(
+                self.step.disturbed_host().is_some_and(is_on_the_way)
+                    || self.adds_broken_exit(flow),
+            )
+    }
+
+    /// Returns whether the exit of a flow gets a node without the Internet. Only the flows that it loses show it that.
+    fn adds_broken_exit(&self, flow: Flow) -> bool {
+        let [before, after] =
+            [&self.before, &self.after].map(|model| model.exit_nodes(flow).unwrap_or_default());
+        flow.to == Target::Internet
+            && after
+                .into_iter()
+                .any(|node| !before.contains(&node) && !self.after.reaches_internet(node))
     }
 
     /// Returns whether a host must never answer during the step that a name has no address. Counts an exemption.
