@@ -23,6 +23,7 @@ use weft_policy::nft::{Port, Ruleset, pod_number};
 
 use changes::Changes;
 use interface::Interface;
+pub(crate) use program::BARE_WAY;
 use program::Latch;
 
 /// A program has at most 4,096 instructions, and needs two for each sender.

@@ -6,6 +6,10 @@ use std::sync::Arc;
 use weft_layout::marks::PASSED;
 use weft_policy::nft::pod_number;
 
+/// The mask and the value of the marks that have a way, but lack [`PASSED`]. In a flush, the rules that choose ways
+/// outlast the policies.
+pub(crate) const BARE_WAY: [u32; 2] = [0xf800_0000 | PASSED, 0x6000_0000];
+
 /// The numbers of some Pods, which are the ends of their MAC addresses.
 pub(super) type Senders = Arc<BTreeSet<u32>>;
 
@@ -16,7 +20,7 @@ pub(super) enum Latch {
     All,
     /// Those of them from these Pods.
     From(Senders),
-    /// Those from these Pods without any mark.
+    /// Those from these Pods without any mark, or with a [bare way](BARE_WAY).
     ToHost(Senders),
     /// Those from another MAC address, which the other latches would not recognise.
     OtherThan([u8; 6]),
@@ -28,6 +32,7 @@ type Instruction = (u16, u8, u8, u32);
 const WORD: u16 = 0x20;
 const HALF: u16 = 0x28;
 const BYTE: u16 = 0x30;
+const AND: u16 = 0x54;
 const EQUALS: u16 = 0x15;
 const HAS_BITS: u16 = 0x45;
 const LENGTH: Instruction = (0x80, 0, 0, 0);
@@ -69,11 +74,18 @@ const PASS_NEIGHBOURS: [Instruction; 9] = [
 
 impl Latch {
     fn instructions(&self) -> Vec<Instruction> {
+        let [mask, bare_way] = BARE_WAY;
+        let pass_opened = [MARK, (HAS_BITS, 0, 1, PASSED), CONTINUE];
         let pass_marked =
-            |bits| [&[MARK, (HAS_BITS, 0, 1, bits), CONTINUE][..], &PASS_NEIGHBOURS].concat();
+            [MARK, (EQUALS, 3, 0, 0), (AND, 0, 0, mask), (EQUALS, 1, 0, bare_way), CONTINUE];
         let at_port = || {
-            [&pass_marked(PASSED)[..], &pass_reset(0x0800, 20, 9), &pass_reset(0x86dd, 40, 6)]
-                .concat()
+            [
+                &pass_opened[..],
+                &PASS_NEIGHBOURS,
+                &pass_reset(0x0800, 20, 9),
+                &pass_reset(0x86dd, 40, 6),
+            ]
+            .concat()
         };
         let drop_from = |senders: &Senders| {
             let tests = senders.iter().flat_map(|number| [(EQUALS, 0, 1, *number), DROP]);
@@ -82,7 +94,9 @@ impl Latch {
         match self {
             Self::All => [at_port(), vec![DROP]].concat(),
             Self::From(senders) => [at_port(), drop_from(senders)].concat(),
-            Self::ToHost(senders) => [pass_marked(u32::MAX), drop_from(senders)].concat(),
+            Self::ToHost(senders) => {
+                [&pass_marked[..], &PASS_NEIGHBOURS, &drop_from(senders)].concat()
+            }
             Self::OtherThan(mac) => vec![SENDER, (EQUALS, 0, 1, pod_number(*mac)), CONTINUE, DROP],
         }
     }

@@ -8,12 +8,10 @@ use weft_layout::rules::LATCH;
 use weft_policy::nft::{Key, Table, Value};
 
 use super::masquerade::UNTRANSLATED;
+use crate::latches::BARE_WAY;
 
-/// The statement that sets the bit in a mark without other bits.
-const OPEN_PLAIN: &str = "meta mark set meta mark map @plain_marks";
-
-/// Adds the maps, and returns the rules that set the bit and accept the packet. Most packets need only the first.
-fn opening(table: &mut Table<String>, condition: &str) -> [String; 2] {
+/// Adds the maps and the chain that [`opening`] needs.
+fn add_maps(table: &mut Table<String>) {
     let maps = [
         ("plain_marks", "mark", Value::Mark(PASSED)),
         ("other_marks", "verdict", Value::Jump("open".to_owned())),
@@ -25,8 +23,12 @@ fn opening(table: &mut Table<String>, condition: &str) -> [String; 2] {
         }
     }
     table.append("open", [format!("meta mark set meta mark | {PASSED:#x} accept")]);
+}
+
+/// Returns the rules that set the bit and accept the packet: if its mark has no other bits, and otherwise.
+fn opening(condition: &str) -> [String; 2] {
     [
-        format!("{condition} {OPEN_PLAIN} accept"),
+        format!("{condition} meta mark set meta mark map @plain_marks accept"),
         format!("{condition} meta mark & {PASSED:#x} vmap @other_marks"),
     ]
 }
@@ -34,11 +36,13 @@ fn opening(table: &mut Table<String>, condition: &str) -> [String; 2] {
 /// Returns the content of [`LATCH`].
 pub(crate) fn latch() -> Table<String> {
     let mut table = Table::new(&LATCH);
+    add_maps(&mut table);
     // Comparing the bridge's name needs a further module. Its ports are `wv*` and `weft-*`, unlike `wlan0` or `wan`.
-    let rules = opening(&mut table, r#"oifname "w*" oifname != "wl*" oifname != "wa*""#);
+    let rules = opening(r#"oifname "w*" oifname != "wl*" oifname != "wa*""#);
     table.append("to_ports", rules);
-    // Routing rules of other software may compare the whole mark. So any mark opens the latch of the bridge itself.
-    table.append("to_host", [format!("iifname \"wv*\" {OPEN_PLAIN}")]);
+    // Routing rules of other software may compare the whole mark. So its marks open the latch of the bridge as they are.
+    let ([plain, other], [mask, bare_way]) = (opening("iifname \"wv*\""), BARE_WAY);
+    table.append("to_host", [plain, format!("meta mark & {mask:#x} == {bare_way:#x} {other}")]);
     table
 }
 
@@ -46,8 +50,8 @@ pub(crate) fn latch() -> Table<String> {
 /// [`LATCH`], and these may replace the mark.
 pub(crate) fn add_latch_reminder(table: &mut Table<String>, bridge: &str) {
     let to_bridge = format!("oifname \"{bridge}\"");
-    let rules = opening(table, &to_bridge);
+    add_maps(table);
     let chain = table.chains.entry(UNTRANSLATED.to_owned()).or_default();
     chain.retain(|rule| *rule != format!("{to_bridge} return"));
-    chain.splice(..0, rules);
+    chain.splice(..0, opening(&to_bridge));
 }

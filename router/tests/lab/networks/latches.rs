@@ -125,6 +125,12 @@ fn shaped_pod_is_latched_and_stays_shaped_beside_rules_that_replace_marks() {
     assert_latched(&lab, [&other, &pod], &address);
     assert_latched(&lab, [&pod, &device], "192.168.7.50");
     assert_latched(&lab, [&pod, &lab.namespace(1)], "192.168.7.1");
+    for way in weft_layout::marks::Way::ALL {
+        let chain = format!("type filter hook prerouting priority -90; {}", way.statement());
+        lab.shell(1, &format!("nft 'table inet late {{ chain c {{ {chain}; }}; }}'"));
+        assert_latched(&lab, [&pod, &lab.namespace(1)], "192.168.7.1");
+        lab.shell(1, "nft delete table inet late");
+    }
     kill(daemon, Signal::SIGCONT).expect("it runs");
     lab.await_ping(1, "shaped", "192.168.7.50");
 }
