@@ -143,8 +143,10 @@ fn name_of_a_peer_is_resolved_although_an_announced_network_covers_the_name_serv
     lab.launch(2, &[]);
     eventually("a connection to the new address", 2 * PATIENCE, || {
         let rows = lab.json(1, &["status", "connections", "--json"])?;
-        let is_found =
-            |it: &serde_json::Value| it["state"] == "established" && it["direction"] == "out";
+        // The first packet to that address opens the wall, so the dial of either host can win.
+        let is_found = |it: &serde_json::Value| {
+            it["state"] == "established" && it["address"] == "10.99.0.22:6783"
+        };
         rows.as_array().into_iter().flatten().any(is_found).then_some(()).ok_or(rows.to_string())
     });
 }
