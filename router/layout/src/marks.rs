@@ -6,7 +6,8 @@
 /// The lowest byte for connections between Nodes that take the mesh.
 pub const BETWEEN_NODES: u32 = 0x20;
 
-/// The bit for connections that were admitted from another interface to a Pod with an exit.
+/// The bit for connections that were admitted from another interface to a Pod with an exit, and for UDP streams that
+/// an announced LAN has opened through this host.
 pub const FROM_OUTSIDE: u32 = 0x40;
 
 /// The lowest byte for connections whose end outside the mesh's ranges is reached through the mesh.

@@ -24,7 +24,8 @@ exemptions! {
         NewAlias,
         /// Only its tracking entry has the translation of a connection, and shows which end has opened it.
         LostTracking,
-        /// A flow pauses while a host on its way is stopped, damaged or cut off. It must work again afterwards.
+        /// A flow pauses while a host on its way is stopped, damaged or cut off, or while a new node of its exit finds
+        /// out that it lacks the Internet. It must work again afterwards.
         HostOnTheWay,
         /// The operator's limit leaves a host too few connections, or a question of the player would evict one.
         ConnectionLimit,
