@@ -5,13 +5,12 @@ use std::time::{Duration, Instant};
 
 use netlink_packet_route::RouteNetlinkMessage as Message;
 use netlink_sys::Socket;
-use netlink_sys::protocols::NETLINK_ROUTE;
 use nix::libc::ENODEV;
 use rtnetlink::LinkUnspec;
 use weft_api::diagnosis::{Diagnosis, Fix};
 use weft_layout::is_host_ifname;
 
-use super::{Latch, Pair, filter};
+use super::{Changes, Latch, Pair, filter};
 use crate::routing::exchange;
 
 /// The time for which a new port is left to further CNI plugins. `bandwidth` fails if it finds a qdisc.
@@ -67,11 +66,12 @@ impl Interface {
         self.installed.take_if(|latches| *latches == Pair::default());
     }
 
-    /// Corrects the latches. `has_changed` tells from an index whether that interface may have lost a qdisc or a filter. Returns
+    /// Corrects the latches. `has_changed` tells from an index whether other software may have changed its filters. Returns
     /// whether a deleted latch was restored.
     pub(super) fn apply(
         &mut self,
         name: &str,
+        changes: &mut Changes,
         has_changed: impl Fn(u32) -> bool,
         now: Instant,
     ) -> bool {
@@ -83,16 +83,22 @@ impl Interface {
         if !has_changed && self.failure.as_ref().map_or(is_done, |(_, retry)| now < *retry) {
             return false;
         }
-        let outcome = self.correct(name, has_changed, now);
+        let outcome =
+            changes.own_socket().and_then(|socket| self.correct(socket, name, has_changed, now));
         let error = outcome.as_ref().err().filter(|error| error.raw_os_error() != Some(ENODEV));
         self.failure = error.map(|error| (diagnosis(name, error), now + RETRY_TIME));
         outcome.unwrap_or(false)
     }
 
-    fn correct(&mut self, name: &str, has_changed: bool, now: Instant) -> io::Result<bool> {
-        let socket = Socket::new(NETLINK_ROUTE)?;
+    fn correct(
+        &mut self,
+        socket: &Socket,
+        name: &str,
+        has_changed: bool,
+        now: Instant,
+    ) -> io::Result<bool> {
         let request = Message::GetLink(LinkUnspec::new_with_name(name).build());
-        let Some(Message::NewLink(link)) = exchange(&socket, request) else {
+        let Some(Message::NewLink(link)) = exchange(socket, request) else {
             self.installed = Some(Pair::default());
             return Ok(false);
         };
@@ -103,12 +109,11 @@ impl Interface {
         if self.index.replace(index) != Some(index) {
             self.installed = None;
         }
-        let lost = self
-            .installed
-            .take_if(|latches| has_changed && !filter::renew(&socket, index, latches));
+        let lost =
+            self.installed.take_if(|latches| has_changed && !filter::renew(socket, index, latches));
         if self.installed.as_ref() != Some(&self.wanted) {
             self.installed = None;
-            filter::set(&socket, index, &self.wanted)?;
+            filter::set(socket, index, &self.wanted)?;
             self.installed = Some(self.wanted.clone());
         }
         Ok(lost.is_some())
@@ -129,6 +134,7 @@ fn diagnosis(name: &str, error: &io::Error) -> Diagnosis {
 
 #[cfg(test)]
 mod tests {
+    use netlink_sys::protocols::NETLINK_ROUTE;
     use weft_netio::netns::Netns;
 
     use super::*;
@@ -142,7 +148,12 @@ mod tests {
             let (mut interface, latches) = (Interface::new(true), [None, Some(Latch::All)]);
             interface.want(latches.clone());
             let mut state_after = |seconds| {
-                interface.apply("lo", |_| false, start + Duration::from_secs(seconds));
+                interface.apply(
+                    "lo",
+                    &mut Changes::default(),
+                    |_| false,
+                    start + Duration::from_secs(seconds),
+                );
                 (filter::renew(&socket, 1, &latches), interface.failure().is_some())
             };
             assert_eq!([0, 9].map(&mut state_after), [(false, false); 2]);

@@ -128,7 +128,7 @@ impl Latches {
         let changed = if self.are_wanted() { self.changes.take() } else { Some(BTreeSet::new()) };
         let has_changed = |index| changed.as_ref().is_none_or(|changed| changed.contains(&index));
         for (name, interface) in &mut self.interfaces {
-            if interface.apply(name, has_changed, now) {
+            if interface.apply(name, &mut self.changes, has_changed, now) {
                 self.restored = Some(name.clone());
             }
         }

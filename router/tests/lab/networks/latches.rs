@@ -8,7 +8,7 @@ use nix::unistd::Pid;
 use super::datagrams::Port;
 use super::{MASQUERADED, shell};
 use crate::denial::assert_dropped;
-use crate::harness::{DUAL_STACK, Lab, Promise};
+use crate::harness::{DUAL_STACK, Lab, PATIENCE, Promise, eventually};
 use crate::policies::policy;
 use crate::tiers::admin;
 use crate::waits::await_text;
@@ -161,7 +161,7 @@ fn flow_that_was_tracked_during_a_flush_stays_closed() {
 }
 
 #[test]
-fn deleted_latch_returns_with_a_warning() {
+fn deleted_or_overwritten_latch_returns() {
     let lab = Lab::single("latchgone", &[]);
     let address = lab.attach(1, "closed", &["--namespace", "x"]).remove(0);
     let port = lab.shell(1, "ls /proc/sys/net/ipv4/conf | grep ^wv").trim().to_owned();
@@ -171,6 +171,14 @@ fn deleted_latch_returns_with_a_warning() {
         lab.await_warning(1, &format!("the latch of {name} was deleted; weft restored it"));
     }
     lab.attach(1, "open", &[]);
+    let show = || lab.shell(1, &format!("tc filter show dev {port} egress"));
+    let latch = show();
+    let pass_all = "prio 67 protocol all handle 6783 bpf bytecode '1,6 0 0 0' da";
+    lab.shell(1, &format!("tc filter change dev {port} egress {pass_all}"));
+    eventually("the overwritten latch", PATIENCE, || match show() {
+        shown if shown == latch => Ok(()),
+        shown => Err(shown),
+    });
     lab.ok(["kill", "1", "-9"]);
     lab.shell(1, "nft flush ruleset");
     assert_latched(
