@@ -207,16 +207,32 @@ impl Simulation {
     }
 }
 
-#[test]
-fn fixed_histories_hold() {
+fn assert_hold(seeds: impl IntoIterator<Item = u64>) {
     if std::env::var_os("RUST_LOG").is_some() {
-        tracing_subscriber::fmt()
+        // Another test may have been first.
+        let _ = tracing_subscriber::fmt()
             .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
             .without_time()
-            .init();
+            .try_init();
     }
-    let seeds = (0..100).chain(RARE_SEEDS).collect();
+    let seeds = seeds.into_iter().collect();
     assert_eq!(Search { seeds, steps: 30, jobs: 1, shortening: 30 }.run(play).len(), 0);
+}
+
+// A seed takes up to a second of a CPU, and beside the tests of whole hosts five times as long. All would not fit into one time limit.
+#[test]
+fn fixed_histories_hold() {
+    assert_hold((0..30).chain(RARE_SEEDS));
+}
+
+#[test]
+fn seeds_from_30_hold() {
+    assert_hold(30..65);
+}
+
+#[test]
+fn seeds_from_65_hold() {
+    assert_hold(65..100);
 }
 
 #[test]
