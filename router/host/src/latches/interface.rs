@@ -24,6 +24,8 @@ pub(super) struct Interface {
     /// The latches in the kernel, if they are known.
     installed: Option<Pair>,
     index: Option<u32>,
+    /// Whether another interface may have taken its name.
+    may_be_new: bool,
     /// Whether it is left to further plugins, and the end of that time once it exists.
     is_chained: bool,
     chained_until: Option<Instant>,
@@ -57,7 +59,7 @@ impl Interface {
     }
 
     pub(super) fn invalidate(&mut self) {
-        self.installed.take_if(|latches| *latches != Pair::default());
+        self.may_be_new = self.installed != Some(Pair::default());
         self.failure = None;
     }
 
@@ -75,7 +77,8 @@ impl Interface {
         has_changed: impl Fn(u32) -> bool,
         now: Instant,
     ) -> bool {
-        let has_changed = self.index.is_some_and(has_changed);
+        let has_changed =
+            std::mem::take(&mut self.may_be_new) || self.index.is_some_and(has_changed);
         let is_new = self.is_chained && self.chained_until.is_none();
         // Weft's own interfaces come and go without a notice.
         let is_known = !is_new && (is_host_ifname(name) || !self.needs_latch());
