@@ -130,6 +130,8 @@ impl Kernel {
             rules.step(&mut self.selections, known, state, transit);
         let Installed { state, ruleset, .. } = &installed;
         let routed = self.routed_tables(state);
+        self.may_have_stale_flows |=
+            before.as_ref().is_some_and(|before| before.gateway != state.gateway);
         let mut all = if before.is_none() { self.store.lost() } else { Vec::new() };
         all.retain(|(id, _)| ![&NAT, &NETWORKS, &LATCH].contains(id));
         all.extend(routed.iter().cloned());

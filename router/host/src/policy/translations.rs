@@ -12,6 +12,7 @@ use tracing::warn;
 use weft_api::publish::{PortProtocol, PublishedPort};
 use weft_desired::host::HostState;
 use weft_desired::networks::{Departure, NetworkState};
+use weft_desired::policy::PolicyState;
 use weft_layout::marks::{FROM_OUTSIDE, THROUGH_MESH};
 use weft_layout::rules::{NAT, NETWORKS};
 use weft_policy::Protocol;
@@ -106,6 +107,26 @@ fn is_routed(NetworkState { routes, .. }: &NetworkState, address: IpAddr) -> boo
 fn is_bridged(state: &NetworkState, source: IpAddr, destination: IpAddr) -> bool {
     state.without_gateway.contains(&source)
         && state.lans.iter().any(|lan| lan.contains(&destination))
+}
+
+/// Returns whether a machine outside the mesh has opened a UDP stream through this host, which is no longer exposed to it.
+/// Its dropped packets would keep the entry alive, so a Pod could never open the stream from its side.
+pub(super) fn is_unexposed(state: &PolicyState, ranges: &[IpNet], flow: &Flow) -> bool {
+    let NetworkState { gateway_to, old, .. } = &*state.networks;
+    // Without the mark, a stream to a local Pod may have come through another host.
+    let is_in_transit = || {
+        gateway_to.iter().any(|route| route.network.contains(&flow.source))
+            && !state.gateway.addresses.contains(&flow.asked)
+            && !state.ports.values().any(|port| port.addresses.contains(&flow.asked))
+    };
+    matches!(flow.payload, Payload::Port(Protocol::Udp, _))
+        && !flow.is_hold()
+        && flow.asked == flow.destination
+        && is_in(ranges, flow.asked)
+        && !is_in(&state.gateway.exposed_to, flow.source)
+        && !old.iter().any(|old| is_in(&old.ranges, flow.source))
+        && !is_routed(&state.networks, flow.source)
+        && (flow.mark & 0xff == FROM_OUTSIDE || is_in_transit())
 }
 
 /// Returns the Pods that publish the port of the host to which a flow was opened.

@@ -161,6 +161,19 @@ fn stream_that_a_partner_has_reopened_moves_to_the_own_host() {
 }
 
 #[test]
+fn stream_that_a_partner_has_reopened_outlasts_the_exposure_of_its_gateway() {
+    let steps = vec![
+        Step::Join(0, pod(EDGE)),
+        Step::Attach(1, pod(1)),
+        Step::Route(EDGE, Some(Mode::Keep)),
+        Step::Expose(EDGE, true),
+        Step::Forget(EDGE),
+        Step::Expose(EDGE, false),
+    ];
+    holds_for(&[Target::Device(1)], Mesh { partners: true, ..Mesh::default() }, steps);
+}
+
+#[test]
 fn further_address_of_an_open_pod_keeps_its_connections_when_tracking_is_lost() {
     let steps = vec![
         Step::Attach(0, pod(2)),

@@ -10,10 +10,11 @@ use weft_layout::rules::{NAT, NETWORKS};
 use super::Kernel;
 use crate::examine::has_rules;
 use crate::forwarding::Routers;
+use crate::netfilter::conntrack::Ending;
 use crate::policy::cuts::own_addresses;
 use crate::policy::step::external;
 use crate::policy::store::Wanted;
-use crate::policy::translations::{Former, Translations};
+use crate::policy::translations::{Former, Translations, is_unexposed};
 use crate::policy::{Options, PolicyError};
 use crate::sysctl::route_loopback;
 use crate::tables::networks;
@@ -123,7 +124,13 @@ impl Kernel {
             if !networks.exit_elsewhere.is_empty() {
                 self.conntrack.mark(FROM_OUTSIDE, |flow| translations.predates_exit(flow))?;
             }
-            self.conntrack.end(None, |flow| translations.judge(flow))
+            let state = self.installed.as_ref().map(|installed| &installed.state);
+            self.conntrack.end(None, |flow| match state {
+                Some(state) if is_unexposed(state, ranges, flow) && !own.contains(&flow.source) => {
+                    Some(Ending::Delete)
+                }
+                _ => translations.judge(flow),
+            })
         });
         debug!(?ended, "ended the flows with an outdated translation");
         if ended.is_ok() {
