@@ -19,6 +19,14 @@ pub(super) enum Protocol {
 }
 
 impl Protocol {
+    /// Returns its number in the IP header.
+    pub(super) const fn number(self) -> u8 {
+        match self {
+            Protocol::Tcp => TCP,
+            Protocol::Udp => UDP,
+        }
+    }
+
     /// Returns the offset of the checksum in the transport header.
     pub(super) const fn checksum_at(self) -> usize {
         match self {

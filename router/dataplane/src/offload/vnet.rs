@@ -1,9 +1,11 @@
 //! The virtio-net header in front of a frame (`struct virtio_net_hdr`, little-endian).
 
+use weft_forwarding::ETHERNET_LEN;
 use weft_netio::tap::VNET_HEADER_LEN;
 
 use super::checksum;
 use super::layout::{Layout, Protocol};
+use super::split::put;
 use crate::DropReason;
 use crate::frame::part;
 
@@ -161,14 +163,23 @@ pub(crate) fn gso_state(header: VnetHeader, frame: &mut [u8]) -> Result<GsoState
         (Protocol::Tcp, true) => GSO_TCPV6,
         (Protocol::Udp, _) => GSO_UDP,
     };
-    let fits = partial
-        && vnet.segmentation & !GSO_ECN == kind
+    let fits = vnet.segmentation & !GSO_ECN == kind
         && vnet.segment_size > 0
-        && points_at(&vnet, &layout);
+        && if partial { points_at(&vnet, &layout) } else { make_partial(frame, &layout).is_some() };
     if !fits {
         return Err(DropReason::Offload);
     }
     Ok(GsoState::Segments(SegmentSize { layout, bytes: vnet.segment_size.into() }))
+}
+
+/// Replaces the checksum of a GSO frame by the sum of its pseudo-header. A card that joins segments, as Google's gve
+/// does, checks them itself and leaves no usable checksum.
+#[cold]
+fn make_partial(frame: &mut [u8], layout: &Layout) -> Option<()> {
+    let addresses = frame.get(ETHERNET_LEN..)?.get(if layout.v6 { 8..40 } else { 12..20 })?;
+    let len = u16::try_from(layout.end - layout.l4).ok()?;
+    let sum = checksum::sum(addresses, checksum::sum(&[0, layout.transport.number()], len));
+    put(frame, layout.checksum(), sum.to_be_bytes())
 }
 
 /// Checks the virtio-net header that a peer put in front of `frame`. It must be all zero, or mark the checksum of the

@@ -207,8 +207,8 @@ fn gso_frames_with_inconsistent_headers_are_rejected() {
     for flow in Flow::all() {
         let (header, mut frame) = flow.gso_frame(3000, 1000);
         assert!(matches!(gso_state(header, &mut frame.clone()), Ok(GsoState::Segments(_))));
-        // No partial checksum, another protocol, another checksum position.
-        for (at, byte) in [(0, 0), (1, 3), (1, header[1] ^ 2), (6, 0), (8, 0)] {
+        // Another protocol, another checksum position.
+        for (at, byte) in [(1, 3), (1, header[1] ^ 2), (6, 0), (8, 0)] {
             let mut other = header;
             other[at] = byte;
             assert_eq!(
@@ -222,6 +222,19 @@ fn gso_frames_with_inconsistent_headers_are_rejected() {
         assert_eq!(gso_state(other, &mut frame.clone()), Err(DropReason::Offload));
         frame.push(0);
         assert_eq!(gso_state(header, &mut frame), Err(DropReason::Offload), "padding");
+    }
+}
+
+#[test]
+fn frame_that_a_card_has_joined_yields_the_same_segments() {
+    const DATA_VALID: u8 = 2;
+    for flow in Flow::all() {
+        let (mut header, mut frame) = flow.gso_frame(3000, 1000);
+        let expected = segments_of(header, &frame);
+        frame[usize::from(header[6] + header[8])] ^= 0x55;
+        header[0] = DATA_VALID;
+        header[6..].fill(0);
+        assert_eq!(segments_of(header, &frame), expected, "{flow:?}");
     }
 }
 
