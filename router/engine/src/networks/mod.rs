@@ -19,6 +19,7 @@ mod cluster;
 mod describe;
 mod exit_objects;
 mod exits;
+mod extent;
 mod health;
 mod lingering;
 mod nodes;

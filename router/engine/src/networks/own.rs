@@ -6,7 +6,6 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use tracing::info;
-use weft_api::diagnosis::Diagnosis;
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::networks::{LanRoute, RoutesReply, RoutesRequest, overlap};
 use weft_desired::network::HostNetwork;
@@ -14,6 +13,7 @@ use weft_gossip::limits::MAX_PREFIXES;
 use weft_gossip::{Announcement, Behind, Feature, Time};
 use weft_layout::Mac;
 
+use super::extent::{reaches, remark_on_extent, unreachable_network};
 use super::{Networks, Offer, prefixes, require_level};
 use crate::output::{Caller, HeldReply, Output};
 use crate::saved::Kind;
@@ -156,7 +156,11 @@ impl Networks {
         };
         self.saved.of_pods.retain(|prefix, _| !request.remove.contains(prefix));
         info!(added = request.add.len(), removed = request.remove.len(), "routes changed");
-        let warnings = request.add.iter().flat_map(|route| self.remarks(route, mesh)).collect();
+        let warnings = request
+            .add
+            .iter()
+            .flat_map(|route| self.remarks(route, mesh, &mut has_route))
+            .collect();
         self.follow_routes(mesh.network(), has_route);
         self.save();
         let ready = self.writes.wait(HeldReply::new(caller, RoutesReply { warnings }));
@@ -219,15 +223,6 @@ impl Networks {
             if !self.is_for_services(network) && !reaches(network, mesh.network(), has_route) {
                 return refuse(ErrorCode::Conflict, unreachable_network(network).to_string());
             }
-            let is_known = routes.iter().any(|route| route.network == network);
-            if let Some(part) = only_part(network, mesh.network(), has_route).filter(|_| !is_known)
-            {
-                let why = format!(
-                    "this host reaches only a part of {network}: add {part} instead. If the rest is behind a router, first run \
-                     `ip route add {network} via ROUTER`"
-                );
-                return refuse(ErrorCode::Conflict, why);
-            }
             routes.retain(|route| route.network != network && route.prefix() != prefix);
             // Each would be translated into the other.
             let lans = mesh.network().networks.iter().copied().chain([network]);
@@ -258,9 +253,14 @@ impl Networks {
     }
 
     /// Returns the consequences of a new route that its operator may not expect.
-    fn remarks(&self, route: &LanRoute, mesh: &Mesh) -> Vec<String> {
+    fn remarks(
+        &self,
+        route: &LanRoute,
+        mesh: &Mesh,
+        has_route: &mut impl FnMut(IpAddr) -> bool,
+    ) -> Vec<String> {
         let (prefix, host) = (route.prefix(), mesh.network());
-        let mut remarks = Vec::new();
+        let mut remarks = Vec::from_iter(remark_on_extent(route.network, host, has_route));
         let others = self.offers.iter().filter(|(other, _)| overlap(**other, prefix));
         let others =
             others.flat_map(|(other, offers)| offers.iter().map(move |offer| (*other, offer.node)));
@@ -331,72 +331,5 @@ impl Networks {
         let routes: BTreeMap<_, _> =
             self.routes().filter(is_up).map(|route| (route.prefix(), *route)).collect();
         (routes.values().copied().collect(), routes.into_keys().collect())
-    }
-}
-
-/// Returns whether the host reaches a network, or its own part of it.
-fn reaches(network: IpNet, host: &HostNetwork, has_route: &mut impl FnMut(IpAddr) -> bool) -> bool {
-    samples(network, host).any(has_route)
-}
-
-/// Returns an address of another machine in each part of a network in which the host is, and then one in the whole network.
-fn samples(network: IpNet, host: &HostNetwork) -> impl Iterator<Item = IpAddr> {
-    let parts = host.networks.iter().copied().filter(move |own| network.contains(own));
-    // The routes to the host's own address, and to the anycast address of IPv6 routers, work without a cable.
-    let neighbour = |part: IpNet| {
-        part.hosts().find(|it| *it != part.addr() && !host.has_address(*it)).unwrap_or(part.addr())
-    };
-    parts.chain([network]).map(neighbour)
-}
-
-/// Returns an address whose route stands for that to a network.
-pub(super) fn sample_address(network: IpNet, host: &HostNetwork) -> IpAddr {
-    samples(network, host).next().unwrap_or(network.addr())
-}
-
-/// Returns a network of the host that is a part of this one, if the host lacks a route to some of the rest. The kernel is
-/// asked for the first and the last address of each prefix of the rest.
-fn only_part(
-    network: IpNet,
-    host: &HostNetwork,
-    has_route: &mut impl FnMut(IpAddr) -> bool,
-) -> Option<IpNet> {
-    let own: BTreeSet<IpNet> = host.networks.iter().copied().collect();
-    let part = own.iter().find(|it| network.contains(*it))?;
-    let rest = prefixes::without_longer(network, &own);
-    let mut ends = rest.iter().flat_map(|piece| [piece.network(), piece.broadcast()]);
-    (!prefixes::covers(&own, network) && !ends.all(has_route)).then_some(*part)
-}
-
-pub(super) fn unreachable_network(network: IpNet) -> Diagnosis {
-    Diagnosis::new(format!("this host does not reach {network}")).advise(format!(
-        "check the interface and its cable. If the network is behind a router, run \
-         `ip route add {network} via ROUTER`, because the default route may lead to the Internet"
-    ))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn network_is_reached_only_in_part_if_there_is_a_hole_between_its_ends() {
-        let all = |text: &str| {
-            text.split_whitespace().map(|it| it.parse().unwrap()).collect::<Vec<IpNet>>()
-        };
-        for (own, routed, is_part) in [
-            ("10.0.0.0/24", "", true),
-            ("10.0.0.0/24 10.0.3.0/24", "", true),
-            ("10.0.0.0/24 10.0.3.0/24", "10.0.1.0/24", true),
-            ("10.0.0.0/24 10.0.3.0/24", "10.0.1.0/24 10.0.2.0/24", false),
-            ("10.0.0.0/23 10.0.2.0/23", "", false),
-            ("10.0.0.0/24 10.0.0.0/16", "", false),
-        ] {
-            let host =
-                HostNetwork { networks: all(own).into_iter().collect(), ..HostNetwork::default() };
-            let mut has_route = |to| all(routed).iter().any(|it| it.contains(&to));
-            let part = only_part(all("10.0.0.0/22")[0], &host, &mut has_route);
-            assert_eq!(part.is_some(), is_part, "{own}; {routed}");
-        }
     }
 }

@@ -11,6 +11,7 @@ use weft_gossip::{Announcement, Behind, Feature, Reach};
 use weft_layout::Mac;
 
 use super::Networks;
+use super::extent::guarded_parts;
 use super::prefixes::{covers, merged, without_longer};
 use super::ranking::{self, Candidate, Rank};
 use crate::{Mesh, Policy, Presence};
@@ -302,9 +303,8 @@ impl Networks {
                 .extend(without_longer(prefix, &prefixes).into_iter().map(|piece| (piece, mac)));
         }
         // The host's connections to Services, among them the daemon's own, need the default route until they are translated.
-        state
-            .lans
-            .extend(self.routes().map(|it| it.network).filter(|it| !self.is_for_services(*it)));
+        let own = self.routes().map(|it| it.network).filter(|it| !self.is_for_services(*it));
+        state.lans.extend(own.flat_map(|network| guarded_parts(network, mesh.network())));
         let untranslated: BTreeSet<IpNet> = &own_prefixes - &self.translated();
         forwarding
             .served

@@ -10,8 +10,8 @@ use weft_gossip::{Evidence, Health};
 
 use super::describe::family_name;
 use super::exit_objects::namesakes;
+use super::extent::unreachable_network;
 use super::health::describe;
-use super::own::unreachable_network;
 use super::view::{MAX_ROUTED, Offer, Refusal};
 use super::{Networks, level_problem};
 use crate::Mesh;

@@ -42,8 +42,6 @@ fn faulty_routes_are_refused_and_change_nothing() {
         ("route add 192.168.7.0/24 10.0.0.0/8", 1, "overlaps the mesh's range"),
         ("route add fd01::/64", 1, "no address of the family"),
         ("route add 192.168.8.0/24", 1, "does not reach 192.168.8.0/24"),
-        ("route add 192.0.0.0/8", 1, "add 192.168.7.0/24 instead"),
-        ("route add 192.168.6.0/23", 1, "only a part"),
         ("route add 198.51.100.0/24", 1, "does not reach 198.51.100.0/24"),
         ("route add 192.168.7.0/24 --as 10.99.0.0/24", 1, "choose another prefix"),
         ("route remove 192.168.7.0/24", 1, "has no route to"),
@@ -58,6 +56,14 @@ fn faulty_routes_are_refused_and_change_nothing() {
         lab.says(1, arguments, code, cause);
     }
     lab.await_routes(1, &["active"]);
+    for (network, warning) in [
+        ("192.0.0.0/8", "add 192.168.7.0/24 instead"),
+        ("192.168.6.0/23", "only a part"),
+        ("192.168.7.0", "remove it and add 192.168.7.0/24"),
+    ] {
+        lab.says(1, &format!("route add {network}"), 0, warning);
+        lab.command(1, &format!("route remove {network}"));
+    }
     lab.says(1, "route add 10.99.0.0/24", 0, "the network of this node's uplink");
 
     lab.launch(2, &["h1"]);

@@ -1,6 +1,7 @@
 //! Networks outside the mesh: gateways at sites, exits to the Internet, and Pods with further addresses.
 
 mod claims;
+mod clouds;
 mod datagrams;
 mod dropped;
 mod exits;

@@ -13,7 +13,7 @@ use weft_desired::networks::Watched;
 use weft_gossip::{Evidence, Health, Reach, Time};
 
 use super::Networks;
-use super::own::sample_address;
+use super::extent::sample_address;
 use crate::Mesh;
 use crate::output::Output;
 use watch::Watch;
