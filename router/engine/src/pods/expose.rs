@@ -70,6 +70,8 @@ pub(super) struct Exposure {
     requests: Orders<WaitingReply>,
 }
 
+const ALWAYS_EXPOSED: &str = "the setting expose-to exposes this host: remove it, and restart weft";
+
 impl Exposure {
     /// Returns whether the host can be a gateway now.
     pub(super) fn is_configured(&self) -> bool {
@@ -114,9 +116,7 @@ impl Pods {
         if self.settings.expose_to.is_empty() {
             return self.set_exposed(caller, Some(false));
         }
-        let error =
-            conflict("the setting expose-to exposes this host: remove it, and restart weft");
-        self.outputs.push_back(Output::reply(caller, Err(error)));
+        self.outputs.push_back(Output::reply(caller, Err(conflict(ALWAYS_EXPOSED))));
     }
 
     /// Records the operator's decision, if there is one. The reply follows when it is on disk and in force.
@@ -144,8 +144,22 @@ impl Pods {
     }
 
     /// Removes and releases the host's addresses (`weft hide`). This is refused while a Pod on this host uses one of
-    /// them as its gateway, because another Pod could get the address next.
+    /// them as its gateway, because another Pod could get the address next. A node of Kubernetes always needs
+    /// them, and only ends its exposure.
     pub(crate) fn hide(&mut self, caller: Caller<DetachReply>, node: &mut Node, now: Time) {
+        if self.settings.kubernetes.is_some() {
+            if !self.settings.expose_to.is_empty() {
+                return self
+                    .outputs
+                    .push_back(Output::reply(caller, Err(conflict(ALWAYS_EXPOSED))));
+            }
+            if let Some(own) = self.attachments.get_mut(&self.own_key()) {
+                own.exposed = Some(false);
+            }
+            self.update_host();
+            let reply = DetachReply { detached: Vec::new() };
+            return self.reply_when_written(WaitingReply::Detach(caller, reply));
+        }
         if let Some(why) = self.why_address_is_needed() {
             return self.outputs.push_back(Output::reply(caller, Err(conflict(why))));
         }
@@ -164,10 +178,7 @@ impl Pods {
     fn why_address_is_needed(&self) -> Option<String> {
         let users = self.attachments.unfenced().filter(|it| !it.gateways.is_empty()).count();
         let is_busy = matches!(self.exposure.stage, Stage::Allocating(_) | Stage::Saving(_));
-        Some(if self.settings.kubernetes.is_some() {
-            "a node of Kubernetes needs its address to reach Pods and Services: add --keep-address"
-                .to_owned()
-        } else if self.exposure.forwards {
+        Some(if self.exposure.forwards {
             "this host is a gateway or an exit: see `weft route list` and `weft exit list`, or add --keep-address".to_owned()
         } else if users > 0 {
             format!(

@@ -244,9 +244,13 @@ fn node_without_pods_has_its_address_before_it_is_ready() {
     pass(&mut engine, &mut disk, at(3));
     assert!(engine.ready(at(3)));
     assert!(engine.pods.gateway().exposed_to.is_empty());
+    call(|caller| engine.pods.expose(caller, &mut engine.mesh.node, at(3)));
+    pass(&mut engine, &mut disk, at(3));
+    assert!(!engine.pods.gateway().exposed_to.is_empty());
     let hidden = call(|caller| engine.pods.hide(caller, &mut engine.mesh.node, at(3)));
-    collect(&mut engine, &mut disk, at(3));
-    assert_eq!(hidden.reply().unwrap_err().code, ErrorCode::Conflict);
+    pass(&mut engine, &mut disk, at(3));
+    assert_eq!(hidden.reply().unwrap().detached, []);
+    assert!(engine.pods.gateway().exposed_to.is_empty());
     assert_eq!(engine.pods.host_addresses().len(), 1);
 
     pass(&mut engine, &mut disk, at(10));
