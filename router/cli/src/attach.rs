@@ -1,6 +1,7 @@
 //! `weft attach` and `weft detach`, which do the work of the CNI plugin by hand, and `weft expose`
 //! and `weft hide`, which let the daemon do the same for the host.
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use weft_api::attach::{AttachReply, AttachRequest, AttachmentQuery, DetachReply, Outbound};
@@ -46,6 +47,15 @@ pub(super) fn attach(client: &Client, args: &AttachArgs) -> Result<(), Failure> 
         ..AttachRequest::default()
     };
     let reply = block_on(reserve_and_connect(client, netns, &request))?;
+    let is_served = |host: IpAddr| {
+        reply.attachment.ips.iter().any(|own| own.addr().is_ipv4() == host.is_ipv4())
+    };
+    for port in args.published.iter().filter(|port| !port.host_ip.is_none_or(is_served)) {
+        output::eprint_lines(&format!(
+            "warning: nothing answers at {}, because the Pod has no address of that family: publish it at another address",
+            port.host_side()
+        ));
+    }
     if let Some(path) = &args.write_resolv_conf {
         write_resolv_conf(path, reply.dns.as_ref())?;
     }

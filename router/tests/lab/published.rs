@@ -105,3 +105,16 @@ fn streams_leave_an_ended_pod_whose_ports_a_firewall_has_restored() {
         });
     }
 }
+
+#[test]
+fn port_in_a_family_that_the_pod_lacks_causes_a_warning() {
+    let lab = Lab::single("pubfamily", &[]);
+    let pod = lab.pod_namespace(1, "a");
+    lab.shell(1, &format!("ip netns add {pod}"));
+    let outcome = lab.weft(1, &["attach", "--netns", &pod, "--publish", "[::1]:8080:80"]);
+    assert!(
+        outcome.code == 0 && outcome.stderr.contains("nothing answers at"),
+        "{}",
+        outcome.stderr
+    );
+}
