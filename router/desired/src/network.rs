@@ -21,6 +21,8 @@ pub struct HostNetwork {
     pub uplink_networks: BTreeSet<IpNet>,
     /// The networks to which it has a route other than a default route, in any table that applies to its ordinary packets.
     pub routed: BTreeSet<IpNet>,
+    /// Those of them whose route delivers packets outside the mesh, each with its router.
+    pub reached: BTreeMap<IpNet, Option<IpAddr>>,
     /// Whether [`Self::routed`] lacks the private networks, because there are too many.
     pub omits_private_routes: bool,
     /// Whether it lacks the public ones.

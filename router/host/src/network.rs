@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 use tracing::warn;
 use weft_desired::network::{HostNetwork, is_public};
-use weft_wiring::messages::{destination, device, infos_of, is_up, name_of};
+use weft_wiring::messages::{LOOPBACK, destination, device, gateway, infos_of, is_up, name_of};
 
 use crate::changes::Notifications;
 use crate::foreign_rules::{ForeignRule, all_rules, is_own};
@@ -135,7 +135,10 @@ fn needs_survey(message: &Message, known: &HostNetwork, basis: &Basis) -> Option
             let to = destination(route).filter(|_| !is_announcement(route))?;
             let is_news = |network| match message {
                 Message::NewRoute(_) => {
-                    !known.routed.contains(&network) && !known.omits_routes_like(network)
+                    let is_known = known.routed.contains(&network)
+                        && known.reached.get(&network).copied()
+                            == delivers(route).then(|| gateway(route));
+                    !is_known && !known.omits_routes_like(network)
                 }
                 _ => known.routed.contains(&network),
             };
@@ -153,6 +156,12 @@ fn needs_survey(message: &Message, known: &HostNetwork, basis: &Basis) -> Option
         }
         _ => Some(false),
     }
+}
+
+fn delivers(route: &RouteMessage) -> bool {
+    is_used(route)
+        && !route.header.flags.contains(RouteFlags::Linkdown)
+        && device(route) != Some(LOOPBACK)
 }
 
 fn is_of_link(to: IpNet) -> bool {
@@ -182,7 +191,7 @@ async fn survey(
         // The kernel may lack routing rules.
         _ => ForeignRule::defaults(),
     };
-    let mut interfaces = BTreeSet::new();
+    let (mut interfaces, mut next_hops) = (BTreeSet::new(), Vec::new());
     let (mut defaults, mut kinds) = (Vec::new(), [BTreeSet::new(), BTreeSet::new()]);
     let listing = dump::routes(dump::Filter::All, |route| {
         defaults.extend(default_route(&route).filter(|_| is_used(&route)));
@@ -190,7 +199,11 @@ async fn survey(
             interfaces.extend(device(&route));
             let [private, public] = &mut kinds;
             let kind = if is_public(to.addr()) { public } else { private };
-            kind.extend((kind.len() <= MAX_ROUTED).then_some(to));
+            if kind.len() <= MAX_ROUTED {
+                kind.insert(to);
+                let is_own_route = delivers(&route) && destination(&route) == Some(to);
+                next_hops.extend(is_own_route.then(|| (to, device(&route), gateway(&route))));
+            }
         }
     });
     listing.await?;
@@ -234,6 +247,13 @@ async fn survey(
             network.lans.extend((is_shared && is_up(link)).then(|| net.trunc()));
         }
     }
+    // A LAN's DHCP server gives the route through a gateway to that gateway too.
+    next_hops.retain(|(to, interface, router)| {
+        network.routed.contains(to)
+            && !interface.is_some_and(|index| network.inside.contains(&index))
+            && !router.is_some_and(|ip| network.has_address(ip))
+    });
+    network.reached = next_hops.into_iter().map(|(to, _, router)| (to, router)).collect();
     Ok((network, Basis { rules, interfaces }))
 }
 

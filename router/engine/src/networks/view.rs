@@ -105,6 +105,8 @@ pub(super) enum Refusal {
     Level,
     /// This host is in that network itself.
     OwnNetwork,
+    /// This host has a route of its own to exactly that network.
+    OwnRoute,
     /// The mesh has more than [`MAX_ROUTED`] prefixes.
     TooMany,
 }
@@ -121,7 +123,7 @@ impl Offer {
 
     /// Returns whether the node may announce the prefix, even if this host does not follow it.
     pub(super) fn is_allowed(&self) -> bool {
-        matches!(self.refusal, None | Some(Refusal::OwnNetwork))
+        matches!(self.refusal, None | Some(Refusal::OwnNetwork | Refusal::OwnRoute))
     }
 
     pub(super) fn candidate(&self) -> Option<Candidate> {
@@ -161,6 +163,30 @@ impl Networks {
         mesh.network().networks.iter().copied().chain(direct).chain(translated).collect()
     }
 
+    /// Returns whether a route of the host wins against an announced network.
+    fn yields_to_host(
+        &self,
+        Announcement { prefix, behind, .. }: &Announcement,
+        mesh: &Mesh,
+    ) -> bool {
+        // A LAN's route to another site leads to a gateway, and so into the mesh.
+        let leads_to_gateway = |router: IpAddr| {
+            let gateways =
+                mesh.node.networks().filter(|(_, networks)| !networks.announced.is_empty());
+            let mut addresses = gateways.flat_map(|(node, _)| mesh.node.announced_addresses(node));
+            self.routes().any(|route| route.network.contains(&router))
+                || addresses.any(|address| address.ip() == router)
+        };
+        // An alias exists only in the mesh, and a gateway needs the others when it fails.
+        matches!(behind, Behind::Host { network, .. } if *network == prefix.addr())
+            && mesh
+                .network()
+                .reached
+                .get(prefix)
+                .is_some_and(|router| !router.is_some_and(leads_to_gateway))
+            && self.routes().all(|route| route.prefix() != *prefix)
+    }
+
     /// Returns all announcements by their prefixes, the best one first.
     pub(super) fn collect_offers(&self, mesh: &Mesh) -> BTreeMap<IpNet, Vec<Offer>> {
         let (us, own_networks) = (self.settings.name, self.own_networks(mesh));
@@ -183,6 +209,7 @@ impl Networks {
                     Ok(()) if !is_own_route && covers(&own_networks, prefix) => {
                         Some(Refusal::OwnNetwork)
                     }
+                    Ok(()) if self.yields_to_host(&announcement, mesh) => Some(Refusal::OwnRoute),
                     Ok(()) => (count >= MAX_ROUTED).then_some(Refusal::TooMany),
                 };
                 count += usize::from(refusal.is_none());
@@ -226,7 +253,6 @@ impl Networks {
         let is_followed = |offers: &&Vec<Offer>| offers.iter().any(|it| it.refusal.is_none());
         let mut followed: Vec<_> =
             self.offers.iter().filter(|(_, offers)| is_followed(offers)).collect();
-        // A route of the host wins only against shorter prefixes.
         let cuts =
             if followed.is_empty() { BTreeSet::new() } else { &holes | &mesh.network().routed };
         // Holes can cut equal pieces out of two prefixes. The longer prefix must come last.
@@ -265,11 +291,11 @@ impl Networks {
         let aliases = state.gateway_to.iter().filter_map(|route| route.alias);
         let pieces = aliases.flat_map(|alias| without_longer(alias, &mesh.network().routed));
         state.routes.extend(pieces.map(|piece| (piece, None)));
-        for (prefix, offers) in self
-            .offers
-            .iter()
-            .filter(|(it, _)| own_prefixes.contains(it) || covers(&own_networks, **it))
-        {
+        for (prefix, offers) in &self.offers {
+            let has_route = offers.iter().any(|offer| offer.refusal == Some(Refusal::OwnRoute));
+            if !has_route && !own_prefixes.contains(prefix) && !covers(&own_networks, *prefix) {
+                continue;
+            }
             let allowed = || offers.iter().filter(|it| it.is_allowed());
             let mut candidates: Vec<_> = allowed().filter_map(Offer::candidate).collect();
             candidates.sort_by_key(|it| (it.rank, it.node));
@@ -286,7 +312,8 @@ impl Networks {
             if !group.all.is_empty() {
                 let place = forwarding.place_of(group);
                 forwarding.adjacent.push((*prefix, place));
-                state.lans.extend(covers(&mesh.network().networks, *prefix).then_some(*prefix));
+                let is_near = has_route || covers(&mesh.network().networks, *prefix);
+                state.lans.extend(is_near.then_some(*prefix));
             }
         }
         // Connections that begin while the network is down must stay with the other gateway afterwards.

@@ -57,9 +57,12 @@ impl Networks {
                     || mesh.paths().get(it.node).is_some_and(|it| it.is_established())
                         && mesh.uses_uplink(it.node)
             };
-            for offer in
-                offers.iter().filter(|it| it.refusal != Some(Refusal::OwnNetwork) || is_distant(it))
-            {
+            let is_unexpected = |offer: &&Offer| match offer.refusal {
+                Some(Refusal::OwnNetwork) => is_distant(offer),
+                Some(Refusal::OwnRoute) => !is_inside(*prefix, mesh),
+                _ => true,
+            };
+            for offer in offers.iter().filter(is_unexpected) {
                 all.extend(offer.refusal.as_ref().map(|refusal| {
                     let (node, why) = (mesh.label(offer.node), explain(refusal, offer, mesh));
                     Code::NetworkIgnored.with(why.context(format!("{prefix} of {node} is ignored")))
@@ -209,6 +212,10 @@ impl Networks {
     }
 }
 
+fn is_inside(network: IpNet, mesh: &Mesh) -> bool {
+    mesh.network().addresses.iter().any(|own| network.contains(own))
+}
+
 /// Returns the diagnosis of a node that has failed for this reason.
 fn advised(cause: String, evidence: Evidence) -> Diagnosis {
     Diagnosis::new(cause).advise(match evidence {
@@ -230,6 +237,11 @@ pub(super) fn explain(refusal: &Refusal, offer: &Offer, mesh: &Mesh) -> Diagnosi
         Refusal::Level => level_problem(&mesh.node),
         Refusal::OwnNetwork => Diagnosis::new("this host is in that network itself")
             .advise("if it is another one with the same addresses, add it there with --as"),
+        Refusal::OwnRoute if is_inside(prefix, mesh) => explain(&Refusal::OwnNetwork, offer, mesh),
+        Refusal::OwnRoute => {
+            Diagnosis::new("this host has a route of its own there, which weft does not encrypt")
+                .fix(Fix::manual("delete that route").only_if("the packets should take the mesh"))
+        }
         Refusal::TooMany => Diagnosis::new(format!("the mesh has more than {MAX_ROUTED} prefixes"))
             .advise(FEWER_NETWORKS),
     }

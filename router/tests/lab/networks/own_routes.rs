@@ -201,3 +201,24 @@ fn marks_of_a_router_with_several_uplinks_take_nothing_from_the_mesh() {
     await_route(&address, "dev weft");
     await_warnings_of(&lab, &["`ip route delete 10.40.0.0/16 dev eth0 table 5200`"]);
 }
+
+#[test]
+fn route_of_the_same_length_wins_while_it_delivers() {
+    let (lab, _server) = site("samelength");
+    let router = lab.lan(2, "router", &[["172.31.1.2/24", "172.31.1.1/24"]]);
+    super::shell(&router, "ip address add 192.168.1.50/32 dev lo");
+    let (_near, (pod, _)) = (serve(&router, "near"), lab.pod_with(2, "a", MASQUERADED));
+    for useless in [
+        "blackhole 192.168.1.0/24",
+        "192.168.1.0/24 dev weft",
+        "192.168.1.0/24 via 10.99.0.1",
+        "192.168.1.0/24 via 172.31.1.2",
+    ] {
+        lab.shell(2, "ip route replace 192.168.1.0/24 via 172.31.1.1");
+        await_warnings_of(&lab, &["a route of its own"]);
+        await_answer(&pod, "192.168.1.50", "near", "172.31.1.2");
+        lab.shell(2, &format!("ip route delete 192.168.1.0/24; ip route add {useless}"));
+        await_warnings_of(&lab, &[]);
+        await_answer(&pod, "192.168.1.50", "nas", "192.168.1.2");
+    }
+}
