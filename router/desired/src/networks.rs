@@ -45,6 +45,8 @@ pub struct NetworkState {
     pub exit_unguarded: Vec<IpNet>,
     /// The networks whose flows are observed. See [`crate::evidence`].
     pub watched: Vec<Watched>,
+    /// The MTU of the mesh, if this host is a gateway or an exit.
+    pub mtu: Option<u32>,
     /// The traffic of local Pods that takes another gateway or exit when this one fails; `None` if there is no other.
     pub detours: Option<Detours>,
     /// Whether packets from this host's networks and exits must pass the data plane, although there may be kernel paths. Only it

@@ -200,6 +200,7 @@ impl Networks {
         self.add_exits(mesh, policy, &mut forwarding, &mut state);
         self.add_sites(pods, policy, &mut state);
         state.watched = self.watched(mesh);
+        state.mtu = (!state.watched.is_empty()).then_some(self.settings.mtu);
         if !state.lans.is_empty() || !state.local_exit_users.is_empty() {
             let bridged = pods.connected().filter(|it| it.gateways.is_empty());
             state.without_gateway.extend(bridged.flat_map(|it| &it.ips).map(IpNet::addr));

@@ -24,6 +24,7 @@ mod sites;
 pub(crate) const ALIASES: &str = "aliases";
 const OWN_ALIASES: &str = "own_aliases";
 const SOURCES: &str = "sources";
+const CLAMP: &str = "clamp";
 const DIVERT: &str = "divert";
 const OWN_DIVERT: &str = "own_divert";
 /// The stages of [`DIVERT`] for packets from the bridge: one for replies, and two for the others.
@@ -110,11 +111,24 @@ pub(crate) fn networks(
             exits::add(&mut table, bridge, range, state);
         }
     }
+    if let Some(mtu) = state.mtu.filter(|_| rewrites) {
+        clamp(&mut table, mtu);
+    }
     evidence::add(&mut table, bridge, ranges, state);
     if marks || !state.routes.is_empty() {
         add_stages(&mut table, bridge);
     }
     [&NETWORKS, &NAT].map(|id| table.part(id))
+}
+
+/// Adds the chain that lowers the MSS in a handshake to what the mesh and the next link carry. Many machines never get the
+/// ICMP errors that would tell them.
+fn clamp(table: &mut Builder, mtu: u32) {
+    const LOWER: &str = "tcp option maxseg size set";
+    for (family, headers) in [("ipv4", 40), ("ipv6", 60)] {
+        table.rule(CLAMP, format!("meta nfproto {family} {LOWER} {}", mtu.saturating_sub(headers)));
+    }
+    table.rule(CLAMP, format!("{LOWER} rt mtu"));
 }
 
 /// Completes the chains [`DIVERT`] and [`LEAVING`].

@@ -111,6 +111,7 @@ fn gateway_and_exit_node() {
             .into(),
         detours: Some(Detours { prefixes: all("10.201.1.0/24"), exit_users: all("10.32.0.3") }),
         avoids_kernel_paths: true,
+        mtu: Some(1415),
         local: all("10.32.0.1 10.32.0.2 10.32.0.3"),
         sites: Some(Sites {
             own: all("192.168.1.0/24 192.168.2.0/24"),

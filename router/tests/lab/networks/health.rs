@@ -163,3 +163,36 @@ fn translated_lan_may_reply_through_the_standby_gateway() {
     lab.await_routes(1, &["active", "standby"]);
     await_answer(&pod, "10.201.0.50", "device", &address);
 }
+
+#[test]
+fn lans_exchange_long_segments_without_icmp() {
+    let lab = Lab::pair("clamp", &DUAL_STACK);
+    let [near, far] = [1, 2].map(|host| {
+        let [four, six] = [format!("192.168.{host}."), format!("fd0{host}::")];
+        let addresses = [
+            [format!("{four}1/24"), format!("{four}50/24")],
+            [format!("{six}1/64"), format!("{six}50/64")],
+        ];
+        let device = lab.lan(
+            host,
+            &format!("d{host}"),
+            &addresses.each_ref().map(|[own, other]| [&**own, &**other]),
+        );
+        let deaf = "icmp type destination-unreachable drop; icmpv6 type packet-too-big drop";
+        shell(
+            &device,
+            &format!(
+                "ip route add default via {four}1; ip route add default via {six}1
+            nft 'table inet deaf {{ chain c {{ type filter hook input priority 0; {deaf}; }}; }}'"
+            ),
+        );
+        lab.command(host, &format!("route add {four}0/24 {six}/64"));
+        lab.command(host, "expose");
+        device
+    });
+    let _servers = [serve(&far, "far"), serve_bulk(&far)];
+    for [device, gateway] in [["192.168.2.50", "192.168.2.1"], ["fd02::50", "fd02::1"]] {
+        await_answer(&near, device, "far", gateway);
+        assert_eq!(fetch_bulk(&near, device), BULK, "{device}");
+    }
+}

@@ -10,7 +10,7 @@ use ipnet::IpNet;
 use weft_desired::evidence::{REPLY_TIME, REQUEST_TIME};
 use weft_desired::networks::{NetworkState, Watched};
 
-use super::Builder;
+use super::{Builder, CLAMP};
 
 /// The beginnings of the names of the sets: of all requests, of those that need a reply, and of replies.
 pub(crate) const SETS: [&str; 3] = ["asked", "awaited", "answered"];
@@ -45,11 +45,14 @@ pub(super) fn add(table: &mut Builder, bridge: &str, ranges: &[IpNet], state: &N
     let is_test = format!("udp dport 9 @th,64,64 {:#x}", u64::from_be_bytes(TEST_TOKEN));
     // The packets of a trace never leave the host, and their replies come from the daemon.
     let is_probe = format!("@th,112,16 {:#x}", crate::trace::probe::SIGNATURE);
-    let is_other = [format!("oifname \"{bridge}\""), format!("iifname != \"{bridge}\"")];
-    for condition in is_other.into_iter().chain(["ct direction reply".to_owned(), is_probe.clone()])
-    {
-        table.rule(REQUESTS, format!("{condition} return"));
+    table.rule(REQUESTS, format!("oifname \"{bridge}\" return"));
+    table.rule(REQUESTS, format!("iifname != \"{bridge}\" return"));
+    // No other chain sees just the packets that leave the mesh.
+    if table.has(CLAMP) {
+        table.rule(REQUESTS, format!("tcp flags & syn == syn jump {CLAMP}"));
     }
+    table.rule(REQUESTS, "ct direction reply return");
+    table.rule(REQUESTS, format!("{is_probe} return"));
     table.rule(REPLIES, format!("{is_test} goto {TESTS}"));
     table.rule(REPLIES, format!("oifname != \"{bridge}\" return"));
     table.rule(REPLIES, format!("iifname \"{bridge}\" return"));
