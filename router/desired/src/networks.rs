@@ -15,6 +15,9 @@ pub struct NetworkState {
     pub routes: BTreeMap<IpNet, Option<IpAddr>>,
     /// The networks to which this host is the gateway, and which it reaches.
     pub gateway_to: Vec<LanRoute>,
+    /// The other nodes in those of them that keep addresses. Packets to these are masqueraded nevertheless, because
+    /// their replies would enter the mesh by their own bridge.
+    pub nodes_in_lans: BTreeSet<IpAddr>,
     /// The announced networks that the host reaches without the mesh, or should. Packets of Pods to them never take a default
     /// route.
     pub lans: BTreeSet<IpNet>,
@@ -213,7 +216,8 @@ impl NetworkState {
         }
         let lans = self.gateway_to.iter().filter(|it| it.network.contains(&destination));
         if let Some(route) = lans.max_by_key(|it| it.network.prefix_len()) {
-            return Departure::Lan { masquerades: !route.keep_addresses };
+            let masquerades = !route.keep_addresses || self.nodes_in_lans.contains(&destination);
+            return Departure::Lan { masquerades };
         }
         let is_remote = self.remote_exit_users.contains(&source);
         if !self.is_for_exit(source, destination) {

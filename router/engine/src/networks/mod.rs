@@ -199,6 +199,7 @@ impl Networks {
         self.add_old_pods(&mut forwarding, &mut state);
         self.add_exits(mesh, policy, &mut forwarding, &mut state);
         self.add_sites(pods, policy, &mut state);
+        state.nodes_in_lans = sites::nodes_in_lans(mesh, &state);
         state.watched = self.watched(mesh);
         state.mtu = (!state.watched.is_empty()).then_some(self.settings.mtu);
         if !state.lans.is_empty() || !state.local_exit_users.is_empty() {

@@ -1,6 +1,7 @@
 //! The traffic between the networks of two gateways. Both hosts must be exposed to the machine that opens a connection.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use ipnet::IpNet;
 use weft_desired::networks::{NetworkState, Sites};
@@ -8,7 +9,18 @@ use weft_gossip::Behind;
 
 use super::prefixes::merged;
 use super::{Networks, Offer};
-use crate::{Pods, Policy};
+use crate::{Mesh, Pods, Policy};
+
+/// Returns [`NetworkState::nodes_in_lans`]. Other sites have the same addresses, so only those count at which a node replies.
+pub(super) fn nodes_in_lans(mesh: &Mesh, state: &NetworkState) -> BTreeSet<IpAddr> {
+    let kept = Vec::from_iter(state.gateway_to.iter().filter(|route| route.keep_addresses));
+    let address = |(peer, _)| {
+        let ip = mesh.paths().get(peer)?.live_address()?.ip().to_canonical();
+        let is_in_lan = kept.iter().any(|route| route.network.contains(&ip));
+        (is_in_lan && !mesh.node.host_addresses(peer).is_empty()).then_some(ip)
+    };
+    mesh.links().filter_map(address).collect()
+}
 
 impl Networks {
     /// Adds the rules of a gateway for the networks of others. This follows all other parts of the state.

@@ -105,6 +105,10 @@ pub(crate) fn networks(
         }
         state.detours.iter().for_each(|it| sites::add_detours(&mut table, range, state, it));
         sites::mark_inbound(&mut table, bridge, range, state);
+        if !state.nodes_in_lans.is_empty() {
+            let nodes = table.addresses("nodes_in_lans", &state.nodes_in_lans);
+            table.rule(&format!("to_lans_{ip}"), format!("{ip} daddr {nodes} masquerade"));
+        }
         add_gateway(&mut table, bridge, range.trunc(), &state.gateway_to, rewrites);
         sites::add_sites(&mut table, bridge, range, state);
         if state.has_exits {

@@ -14,3 +14,17 @@ fn gateway_reaches_the_other_subnets_of_its_vpc_by_its_default_route() {
     let (pod, _) = lab.pod_with(2, "a", MASQUERADED);
     await_answer(&pod, "172.31.2.50", "database", "172.31.1.2");
 }
+
+#[test]
+fn node_in_a_lan_with_kept_addresses_is_reached_like_any_machine() {
+    let lab = Lab::up("keptnode", 3);
+    let cable = format!("ip link add lan up type veth peer name lan netns {}", lab.namespace(3));
+    lab.shell(2, &format!("{cable}; ip address add 192.168.1.2/24 dev lan"));
+    lab.shell(3, "ip link delete eth0; ip link set lan up; ip address add 192.168.1.3/24 dev lan");
+    let _server = serve(&lab.namespace(3), "server");
+    lab.launch(1, &["--ipalloc-init", "founder"]);
+    lab.launch(2, &["h1", "--gateway-to", "192.168.1.0/24+keep-addresses"]);
+    lab.launch(3, &["192.168.1.2"]);
+    let [(pod, _), _] = [1, 3].map(|host| lab.pod_with(host, "a", MASQUERADED));
+    await_answer(&pod, "192.168.1.3", "server", "192.168.1.2");
+}
