@@ -36,14 +36,38 @@ pub const fn far_address(is_ipv6: bool) -> IpAddr {
 pub struct Flows {
     /// Whether there were any packets to it.
     pub is_asked: bool,
-    /// Whether some of them need a reply.
-    pub is_awaited: bool,
+    /// The destinations of those that need a reply.
+    pub awaited: Destinations,
     /// Whether there were replies.
     pub is_answered: bool,
     /// Whether the host's firewall drops test packets to it. The operator may still admit other packets.
     pub is_filtered: bool,
     /// Whether it drops them because no rule admits the packets of Pods.
     pub is_blocked: bool,
+}
+
+/// Some destinations, counted up to two.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Destinations {
+    /// None.
+    #[default]
+    None,
+    /// This one. On the Internet, its last byte stands for it.
+    One(IpAddr),
+    /// At least two.
+    Several,
+}
+
+impl Destinations {
+    /// Returns the union.
+    #[must_use]
+    pub fn and(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::None, all) | (all, Self::None) => all,
+            _ if self == other => self,
+            _ => Self::Several,
+        }
+    }
 }
 
 /// A request to find out whether a network answers.

@@ -3,14 +3,14 @@
 mod neighbours;
 
 use std::collections::BTreeMap;
-use std::net::TcpStream;
+use std::net::{IpAddr, TcpStream};
 use std::thread;
 
 use ipnet::IpNet;
 use tokio::sync::mpsc;
 use tracing::{debug, warn};
 use weft_api::networks::HealthTarget;
-use weft_desired::evidence::{CHECK_TIME, Check, Checked, Flows};
+use weft_desired::evidence::{CHECK_TIME, Check, Checked, Destinations, Flows};
 use weft_desired::host::HostEvent;
 use weft_desired::networks::NetworkState;
 use weft_layout::rules::{FamilyWords, NAT};
@@ -40,12 +40,16 @@ pub(crate) fn flows(
         let read = |set| addresses(netlink, &NAT, &format!("{set}_{}", family.ip));
         let sets = SETS.map(read).map(Result::unwrap_or_default);
         for network in networks {
-            let [is_asked, is_awaited, is_answered] =
-                sets.each_ref().map(|set| match network.prefix_len() {
-                    0 => set.iter().copied().any(is_internet),
-                    _ => set.iter().any(|it| network.contains(it)),
-                });
-            all.insert(network, Flows { is_asked, is_awaited, is_answered, ..tested(network) });
+            let is_inside = |ip: &IpAddr| match network.prefix_len() {
+                0 => is_internet(*ip),
+                _ => network.contains(ip),
+            };
+            let [asked, awaited, answered] = sets.each_ref().map(|set| {
+                let inside = set.iter().copied().filter(is_inside).map(Destinations::One);
+                inside.fold(Destinations::None, Destinations::and)
+            });
+            let [is_asked, is_answered] = [asked, answered].map(|all| all != Destinations::None);
+            all.insert(network, Flows { is_asked, awaited, is_answered, ..tested(network) });
         }
     }
     all

@@ -4,7 +4,9 @@ use std::cell::RefCell;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use weft_histories::world::{EDGE, HOSTS, HUBS, Host, LOW_LIMIT, MACHINE, Network, RANGES, lan_of};
+use weft_histories::world::{
+    EDGE, HOSTS, HUBS, Host, LOW_LIMIT, MACHINE, Network, RANGES, SECOND_SERVER, lan_of,
+};
 use weft_histories::{Exemption, Fault, Mesh, Model};
 use weft_lab::Nat;
 use weft_lab::namespace::{inside, ip, nft, run};
@@ -55,7 +57,13 @@ impl Hosts {
             let mac = format!("link set {interface} address 02:00:00:00:00:fe\n");
             configure(namespace, &(mac + &add_addresses(network, MACHINE, interface)));
             let addresses = [false, true].map(|is_ipv6| network.address(MACHINE, is_ipv6));
-            hosts.traffic().add_machine(machine, namespace, addresses.into(), &[]);
+            let mut further = Vec::new();
+            if network == Network::Internet {
+                configure(namespace, &add_addresses(network, SECOND_SERVER, interface));
+                further
+                    .extend([false, true].map(|is_ipv6| network.address(SECOND_SERVER, is_ipv6)));
+            }
+            hosts.traffic().add_machine(machine, namespace, addresses.into(), &further);
         };
         serve(Machine::Internet, Network::Internet, &hosts.lab.switch(), "underlay");
         for lan in [0, 1] {
@@ -138,9 +146,9 @@ impl Hosts {
         set_drops(&lan, &format!("bridge dead_h{host}"), if works { &[] } else { &drops });
     }
 
-    /// Lets the server on the Internet talk with a host, or not.
+    /// Lets the servers on the Internet talk with a host, or not.
     pub(super) fn set_internet(&self, host: Host, works: bool) {
-        let [four, six] = [false, true].map(|it| Network::Internet.address(MACHINE, it));
+        let [four, six] = [false, true].map(|is_ipv6| Network::Internet.cidr(0, is_ipv6));
         let own = weft_lab::address(host);
         let rules = |own_end, far_end| {
             format!(

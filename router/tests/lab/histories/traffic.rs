@@ -61,6 +61,8 @@ pub(super) struct Watched {
     pub(super) connection: Option<Client>,
     /// A connection that begins after the last step, and so shows the best node. A stream that has never had a reply tells an exit nothing.
     pub(super) scout: Option<Client>,
+    /// Such a connection to the second server on the Internet.
+    pub(super) second_scout: Option<Client>,
     /// The source address of the connection while it must survive.
     pub(super) kept: Option<Source>,
     /// The tick at which the connection first worked.
@@ -251,7 +253,7 @@ impl Traffic {
             watched.old.longest_gap = 0;
             watched.kept.take_if(|source| !change.keeps(flow, *source, is_young));
             watched.call.take_if(|_| !has_partner(flow, &change.after));
-            (watched.new, watched.scout) = (None, None);
+            (watched.new, watched.scout, watched.second_scout) = (None, None, None);
         }
         for ((host, name), query) in &mut self.queries {
             query.is_alive = change.keeps_name(*host, *name);
@@ -285,6 +287,7 @@ impl Traffic {
                 new: None,
                 connection: None,
                 scout: None,
+                second_scout: None,
                 kept: None,
                 kept_since: 0,
                 call: None,

@@ -1,7 +1,7 @@
 //! Compares what flows and names do after a step with the model.
 
 use socket2::Type;
-use weft_histories::world::Host;
+use weft_histories::world::{Host, Network, SECOND_SERVER};
 use weft_histories::{Exemption, Fate, Fault, Model, Target};
 
 use super::flows::Client;
@@ -67,6 +67,10 @@ impl Traffic {
         let (flow, ends) = (watched.flow, watched.ends);
         if flow.to == Target::Internet && fate.exemption().is_none() {
             watched.scout.get_or_insert_with(|| self.client(flow, Type::STREAM, ends));
+            let second = (Network::Internet.address(SECOND_SERVER, flow.is_ipv6), ends.1.port());
+            watched
+                .second_scout
+                .get_or_insert_with(|| self.client(flow, Type::STREAM, (ends.0, second.into())));
         }
         let sources = match fate {
             Fate::Arrives(_) if matches!(watched.flow.to, Target::Group(_)) => {

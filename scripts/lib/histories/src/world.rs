@@ -30,6 +30,8 @@ pub const RANGES: [&str; 2] = ["10.32.0.0/12", "fd00:77::/48"];
 pub const OUTSIDE: [&str; 4] = ["172.20.0.0/16", "fd20::/16", "198.51.100.0/24", "2001:db8::/32"];
 /// The number of the device, server or Pod in a [`Network`].
 pub const MACHINE: usize = 50;
+/// The number of a second server on the Internet. One silent server does not show that an exit has failed.
+pub const SECOND_SERVER: usize = 51;
 
 /// Returns the LAN to which a host has a cable.
 pub fn lan_of(host: Host) -> Option<u8> {

@@ -141,6 +141,7 @@ impl Networks {
                 true => !self.watches.unrouted.contains(network),
                 false => self.is_reachable(*network),
             };
+            watch.is_one_machine = network.prefix_len() == network.max_prefix_len();
             watch.is_thrifty = mesh.is_metered() && (is_internet || !self.is_lan(*network, mesh));
             self.watches.all.insert(*network, watch);
         }

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use weft_api::networks::HealthTarget;
-use weft_desired::evidence::{CHECK_TIME, Checked, Flows, Neighbours};
+use weft_desired::evidence::{CHECK_TIME, Checked, Destinations, Flows, Neighbours, REQUEST_TIME};
 use weft_gossip::{Evidence, Health, Time};
 
 /// The time without replies after which a check begins. The last packet of a connection gets none for less.
@@ -47,7 +47,11 @@ pub(super) struct Watch {
     pub(super) has_route: bool,
     /// Whether checks cost money.
     pub(super) is_thrifty: bool,
+    /// Whether the network has a single address.
+    pub(super) is_one_machine: bool,
     flows: Flows,
+    /// The destinations that have owed a reply since the last one from anywhere. A single one may just be down.
+    owing: Destinations,
     /// The times since which there are no replies: to any packets, and to those that need one.
     asked_since: Option<Time>,
     awaited_since: Option<Time>,
@@ -105,8 +109,14 @@ impl Watch {
             (is_on && !flows.is_answered).then(|| since.unwrap_or(now))
         };
         self.asked_since = since(flows.is_asked, self.asked_since);
+        let is_awaited = flows.awaited != Destinations::None;
+        // A request still counts for a while after its reply.
+        let is_owed = !flows.is_answered
+            && !before.is_answered
+            && self.last_reply.is_none_or(|at| at + REQUEST_TIME <= now);
+        self.owing = if is_owed { self.owing.and(flows.awaited) } else { Destinations::None };
         self.awaited_since =
-            since(flows.is_awaited || flows.is_asked && self.is_on_trial, self.awaited_since);
+            since(is_awaited || flows.is_asked && self.is_on_trial, self.awaited_since);
         self.last_asked = (before.is_asked || flows.is_asked).then_some(now).or(self.last_asked);
         if before.is_answered || flows.is_answered {
             (self.last_reply, self.last_unanswered, self.is_on_trial) = (Some(now), None, false);
@@ -162,7 +172,11 @@ impl Watch {
 
     fn note_unanswered(&mut self, now: Time) {
         let is_late = self.awaited_since.is_some_and(|since| since + UNANSWERED_TIME <= now);
-        if is_late && !self.explains_silence() {
+        let is_general = self.owing.and(self.flows.awaited) == Destinations::Several
+            || self.is_one_machine
+            || self.flows.is_filtered
+            || self.is_on_trial;
+        if is_late && is_general && !self.explains_silence() {
             (self.last_unanswered, self.is_on_trial) = (Some(now), true);
         }
     }

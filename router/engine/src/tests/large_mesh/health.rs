@@ -250,3 +250,13 @@ fn gateway_finds_a_neighbour_after_one_short_flow_at_any_time() {
         assert!(matches!(evidence(&site), Evidence::Neighbour(_)), "after {pause} s");
     }
 }
+
+#[test]
+fn exit_fails_for_a_second_silent_server_but_not_for_one() {
+    let mut site = Site::new(INTERNET, |_| {});
+    site.mesh.hosts[1].outside.dead.insert(site.network);
+    site.mesh.hosts[1].outside.only_server = Some([0, 0, 0, 1].into());
+    assert_eq!(site.outage(60), Duration::from_secs(60));
+    site.mesh.hosts[1].outside.only_server = Some([0, 0, 0, 2].into());
+    assert!(site.outage(30) <= FAILOVER);
+}

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use weft_desired::evidence::{
-    CHECK_TIME, Check, Checked, Flows, Neighbours, REPLY_TIME, REQUEST_TIME,
+    CHECK_TIME, Check, Checked, Destinations, Flows, Neighbours, REPLY_TIME, REQUEST_TIME,
 };
 use weft_forwarding::GroupReports;
 
@@ -25,6 +25,8 @@ pub(super) struct Outside {
     pub(super) lacks_neighbours: bool,
     /// Whether all flows look like streams without replies.
     pub(super) is_one_way: bool,
+    /// The destination of all flows, if they have only one.
+    pub(super) only_server: Option<IpAddr>,
     /// The groups that Pods have joined.
     pub(super) groups: BTreeSet<IpAddr>,
     /// The number of checks so far.
@@ -85,7 +87,11 @@ impl Outside {
                 it.network,
                 Flows {
                     is_asked,
-                    is_awaited: is_asked && !self.is_one_way,
+                    awaited: match self.only_server {
+                        _ if !is_asked || self.is_one_way => Destinations::None,
+                        Some(server) => Destinations::One(server),
+                        None => Destinations::Several,
+                    },
                     is_answered,
                     is_filtered: self.blocked.contains(&it.network),
                     is_blocked: self.blocked.contains(&it.network) && !self.is_deliberate,

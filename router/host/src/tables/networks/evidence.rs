@@ -1,6 +1,6 @@
 //! The rules that observe whether the flows through a gateway or an exit get replies, and that count test packets.
 //!
-//! The kernel keeps the addresses of recent packets in sets. All of the Internet has two elements there, so that a busy exit
+//! The kernel keeps the addresses of recent packets in sets. On the Internet, only their last byte counts, so that a busy exit
 //! does not fill them.
 
 use std::collections::BTreeMap;
@@ -33,8 +33,8 @@ pub(crate) fn tested(state: &NetworkState) -> impl Iterator<Item = &Watched> {
 /// Returns whether an element of the sets stands for the Internet.
 pub(crate) fn is_internet(element: IpAddr) -> bool {
     match element {
-        IpAddr::V4(ip) => ip.to_bits() << 1 == 0,
-        IpAddr::V6(ip) => ip.to_bits() << 1 == 0,
+        IpAddr::V4(ip) => ip.to_bits() <= 0xff,
+        IpAddr::V6(ip) => ip.to_bits() <= 0xff,
     }
 }
 
@@ -80,10 +80,10 @@ fn add_family(table: &mut Builder, range: &IpNet, state: &NetworkState) {
             let rest = format!("; size 1024; flags dynamic,timeout; timeout {}s", time.as_secs());
             table.set(SETS[set], &rest, BTreeMap::new())
         });
-    let half = if range.addr().is_ipv4() { " & 128.0.0.0" } else { " & 8000::" };
+    let last_byte = if range.addr().is_ipv4() { " & 0.0.0.255" } else { " & ::ff" };
     let lans = (!lans.is_empty()).then(|| ("lan", table.prefixes("watched", lans.into_iter()), ""));
     let internet =
-        (!internet.is_empty()).then(|| ("internet", format!("!= @exit_bypass_{ip}"), half));
+        (!internet.is_empty()).then(|| ("internet", format!("!= @exit_bypass_{ip}"), last_byte));
     for (name, addresses, mask) in lans.into_iter().chain(internet) {
         let (chain, key) = (format!("to_{name}_{ip}"), format!("{{ {ip} daddr{mask} }}"));
         table.rule(REQUESTS, format!("{ip} daddr {addresses} goto {chain}"));
