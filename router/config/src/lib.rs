@@ -216,6 +216,13 @@ pub struct Config {
     #[arg(value_parser = value::switch())]
     pub plain_routes: bool,
 
+    /// Let the kernel and network cards split and join packets: on or off
+    ///
+    /// Off is slower, and helps if a card or its driver damages them. It includes --vxlan-offload off.
+    #[arg(long, help_heading = SPEED, value_name = "on|off", default_value = "on", action = ArgAction::Set)]
+    #[arg(value_parser = value::switch())]
+    pub offload: bool,
+
     /// Let network cards compute checksums within VXLAN: on or off
     ///
     /// Some compute wrong ones. Then pings work, but TCP does not.

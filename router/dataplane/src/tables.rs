@@ -69,6 +69,8 @@ pub struct Outer {
     pub copied_bits: u8,
     /// Whether the packets leave by the uplink, and so count for [`crate::DataplaneConfig::uplink_rate`].
     pub uses_uplink: bool,
+    /// Whether each datagram must be a message of its own.
+    pub loses_batches: bool,
 }
 
 /// The maximum length of packets to a peer.

@@ -64,6 +64,8 @@ pub struct DataplaneConfig {
     /// packets short on a busy host. The process needs `CAP_SYS_NICE`. An overloaded worker returns to ordinary
     /// priority.
     pub realtime: bool,
+    /// Whether the kernel may get packets to split, and may join datagrams.
+    pub offload: bool,
     /// The longest datagram that is sent to a relay, in bytes of UDP payload. Longer ones are sent in fragments. The
     /// [`datagram_len`] of the Pods' MTU always fits the underlay.
     pub datagram: usize,
@@ -78,6 +80,7 @@ impl Default for DataplaneConfig {
         Self {
             batch: 32,
             realtime: true,
+            offload: true,
             datagram: datagram_len(weft_forwarding::MIN_POD_MTU),
             uplink_rate: None,
         }
@@ -338,13 +341,15 @@ impl Dataplane {
             ));
         };
         let local = queue_pair.socket.local_addr()?;
-        let udp = enable_offload(&queue_pair.socket);
-        // The kernel supports the same offloads for all sockets.
-        for other in queue_pairs.iter().skip(1) {
-            enable_offload(&other.socket);
+        let mut offload =
+            Offload { tap: queue_pair.tap.offload(), udp: UdpOffload { gso: false, gro: false } };
+        if config.offload {
+            // The kernel supports the same offloads for all sockets.
+            queue_pairs.iter().for_each(|pair| offload.udp = enable_offload(&pair.socket));
+        } else {
+            (offload.tap.tcp, offload.tap.udp) = (false, false);
         }
         queue_pairs.iter().try_for_each(|pair| report_headers(&pair.socket))?;
-        let offload = Offload { tap: queue_pair.tap.offload(), udp };
         let scheduling = Scheduling::detect(config.realtime);
         let shared = Arc::new(Shared {
             queue_pair,

@@ -10,7 +10,7 @@ use weft_forwarding::{Path, PeerGroups, RelayRoute};
 use weft_gossip::ipam::RingRoute;
 use weft_layout::Mac;
 
-use crate::{Engine, Forwarding, LinkId};
+use crate::{Engine, Forwarding, LinkId, PeerPaths};
 
 /// Everything in the forwarding tables that can change. [`Engine::take_tables_changed`] reports each change.
 #[derive(Debug, Default, PartialEq)]
@@ -54,6 +54,8 @@ pub struct PlannedLink {
     pub knows_ecn: bool,
     /// Whether the path leads through this host's uplink.
     pub uses_uplink: bool,
+    /// Whether the path carries only datagrams that are sent one by one.
+    pub loses_batches: bool,
 }
 
 impl Engine {
@@ -72,6 +74,7 @@ impl Engine {
                 outside_sources: link.outside_sources,
                 knows_ecn: link.settings.knows_uplinks,
                 uses_uplink: mesh.uses_uplink(name),
+                loses_batches: mesh.paths().get(name).is_some_and(PeerPaths::loses_batches),
             };
             (name, planned)
         });

@@ -103,6 +103,8 @@ pub enum ProbeKind {
     Chosen,
     /// Finds out whether the path carries datagrams of this length, in bytes of UDP payload.
     Mtu(usize),
+    /// Finds out whether the path carries two such datagrams that the kernel gets as one message.
+    Batch(usize),
 }
 
 /// The transport for data packets that the operator has chosen.

@@ -95,7 +95,7 @@ pub(super) fn kernel_settings(
         trusted: config.trusted_subnets.clone(),
         port,
         mtu,
-        offload: config.vxlan_offload,
+        offload: config.offload && config.vxlan_offload,
         plain_routes: config.plain_routes,
     })
 }

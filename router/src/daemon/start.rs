@@ -307,6 +307,7 @@ fn start_dataplane(
         DataplaneConfig {
             datagram: weft_forwarding::datagram_len(mtu),
             realtime: config.realtime,
+            offload: config.offload,
             uplink_rate: config.uplink_rate,
             ..DataplaneConfig::default()
         },

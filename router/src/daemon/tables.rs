@@ -57,7 +57,11 @@ pub(super) fn build(
             // A peer that would discard a mark of congestion must not attract any (RFC 6040, section 4.3).
             let ecn = if link.knows_ecn { ECN_BITS } else { 0 };
             let copied_bits = ecn | if engine.copies_dscp() { !ECN_BITS } else { 0 };
-            let outer = Outer { copied_bits, uses_uplink: link.uses_uplink };
+            let outer = Outer {
+                copied_bits,
+                uses_uplink: link.uses_uplink,
+                loses_batches: link.loses_batches,
+            };
             peers.push(PeerPath { name, sealer, path, size, traffic, outer });
         }
         for (receiver, opener) in epochs.openers() {

@@ -122,6 +122,7 @@ mod tcp;
 mod tiers;
 mod trusted_interfaces;
 mod tunnel;
+mod underlays;
 mod unequal_mtu;
 mod upgrade;
 mod uplinks;

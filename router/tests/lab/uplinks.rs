@@ -72,7 +72,7 @@ impl Lab {
 
     /// Waits until a host reaches another one directly at an address that begins like this.
     #[track_caller]
-    fn await_address(&self, host: usize, to: usize, start: &str) {
+    pub(crate) fn await_address(&self, host: usize, to: usize, start: &str) {
         eventually(&format!("h{to} at {start}, as h{host} sees it"), 3 * PATIENCE, || {
             let row = connection(self, host, to)?;
             let is_direct = row["path"] == "direct"
@@ -89,7 +89,7 @@ impl Lab {
     }
 
     /// Sends this many bytes from the Pod of a host to that of the hub, and waits until all have arrived.
-    fn upload(&self, host: usize, hub: &str, bytes: usize) {
+    pub(crate) fn upload(&self, host: usize, hub: &str, bytes: usize) {
         let file = self.host_dir(1).join("uploaded");
         let _server = self.podspawn(
             1,

@@ -95,7 +95,7 @@ pub(super) fn push(
     marks: Marks,
 ) {
     let marks = Marks { from: source_of(pair), ..marks };
-    if neighbour.size.is_limited() {
+    if neighbour.size.is_limited() || neighbour.outer.loses_batches {
         batch.push_alone(len, pair.remote, Marks { bucket: 0, ..marks });
     } else {
         batch.push_marked(len, pair.remote, marks);

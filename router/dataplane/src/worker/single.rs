@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 
 use weft_crypto::PeerName;
 use weft_forwarding::{KernelPath, Local, Pair, Path, ProbeKind};
-use weft_netio::batch::send_one;
+use weft_netio::batch::{Marks, SendBatch, send_one};
 use weft_netio::tap::VNET_HEADER_LEN;
 
 use super::local_end::source_of;
@@ -25,6 +25,11 @@ impl PairSender {
         if let Some(shared) = self.0.upgrade() {
             let _ = shared.send_from(control, datagram, pair);
         }
+    }
+
+    /// Returns whether the node lets the kernel split messages into datagrams.
+    pub fn has_batches(&self) -> bool {
+        self.0.upgrade().is_some_and(|shared| shared.offload.udp.gso)
     }
 
     /// Replaces the socket for [`Local::FreshPort`].
@@ -50,10 +55,31 @@ impl Shared {
             ProbeKind::Urgent => probe.packet(payload::Kind::UrgentRequest).to_vec(),
             ProbeKind::Chosen => probe.packet(payload::Kind::ChosenRequest).to_vec(),
             ProbeKind::Mtu(len) => probe.mtu_packet(len),
+            ProbeKind::Batch(len) => return self.probe_batch(peer, path, &probe.mtu_packet(len)),
         };
         peer.sealer.seal_upkeep(&mut packet).map_err(errors::seal_error_reason)?;
         self.upkeep.add_sent(packet.len() + path.header_len());
         self.send(tables, &peer.name, path, &packet, true)
+    }
+
+    /// Sends two copies of a probe in one batch, as data would travel.
+    fn probe_batch(&self, peer: &PeerPath, path: &Path, probe: &[u8]) -> Result<(), DropReason> {
+        let pair = path.batch_ends().ok_or(DropReason::NoRoute)?;
+        let mut batch = SendBatch::new(2 * probe.len(), self.local, self.offload.udp.gso);
+        for _ in 0..2 {
+            let packet = batch.room(probe.len()).ok_or(DropReason::TooBig)?;
+            packet.copy_from_slice(probe);
+            peer.sealer.seal_upkeep(packet).map_err(errors::seal_error_reason)?;
+            batch.push_marked(
+                probe.len(),
+                pair.remote,
+                Marks { from: source_of(pair), ..Marks::default() },
+            );
+            self.upkeep.add_sent(probe.len() + path.header_len());
+        }
+        // A probe that cannot be sent counts as lost.
+        batch.send(&self.queue_pair.socket, drop);
+        Ok(())
     }
 
     /// Sends a sealed packet to a peer along `path`. Control traffic overtakes the packets of Pods on a path with a queue.

@@ -17,6 +17,7 @@ mod scenarios;
 mod shell;
 mod simulator;
 mod streams;
+mod transfers;
 mod transport;
 mod underlay;
 mod uplinks;

@@ -276,7 +276,14 @@ impl AsyncUdpSocket for PathSocket {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        self.inner.max_transmit_segments()
+        // Some paths lose batches, and only the packets of Pods gain from them.
+        let routes = &self.paths.lock().routes;
+        let has_tunnel = routes.direct.len() > routes.sizes.len();
+        if has_tunnel && self.senders.pair.has_batches() {
+            self.inner.max_transmit_segments()
+        } else {
+            1
+        }
     }
 
     fn max_receive_segments(&self) -> usize {

@@ -28,6 +28,11 @@ impl Delivery {
         self.balance = 0;
     }
 
+    /// Returns the numbers of sent and of lost packets between the last report and this one.
+    pub(super) fn news(&self, sent: u64, missing: u32) -> (u64, u64) {
+        (sent.saturating_sub(self.sent), missing.saturating_sub(self.missing).into())
+    }
+
     /// Handles a report of the peer. `sent` is the number of packets sent so far, and `missing` the number of those
     /// under the current key that have not arrived, both without probes and replies. Returns whether the path has
     /// failed.

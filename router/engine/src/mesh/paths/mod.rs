@@ -6,6 +6,7 @@
 //! [`Paths`] is a state machine of its own: the engine passes in what it learns about peers and probes, and carries out
 //! the events.
 
+mod batches;
 mod budget;
 mod cadence;
 mod delivery;

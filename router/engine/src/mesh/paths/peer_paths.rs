@@ -23,6 +23,7 @@
 pub(super) mod bypass;
 mod moves;
 mod streamed;
+mod traffic;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -30,16 +31,17 @@ use std::time::Duration;
 
 use weft_gossip::{LinkState, Time};
 
+use super::batches::Batches;
 use super::budget::Patience;
 use super::cadence::{Cadence, Witnesses};
 use super::delivery::Delivery;
 use super::loss::Loss;
-use super::monitor::{Load, PathEnd, Suspicion};
+use super::monitor::{PathEnd, Suspicion};
 use super::mtu::PathMtu;
 use super::own_end::OwnEnd;
 use super::path::{MonitoredPath, select, select_kernel};
 use super::punch::Punch;
-use super::{PathConfig, PathEvent, properties, rtt_class};
+use super::{PathConfig, PathEvent, rtt_class};
 use crate::link::{LinkId, is_virtual};
 use crate::mesh::LinkInfo;
 use bypass::{Bypass, Stage};
@@ -105,6 +107,7 @@ pub struct PeerPaths {
     pub(super) timer: Option<Time>,
     delivery: Delivery,
     pub(super) loss: Loss,
+    batches: Batches,
     bypass: Bypass,
     events: Vec<PathEvent>,
 }
@@ -141,6 +144,7 @@ impl PeerPaths {
             timer: None,
             delivery: Delivery::default(),
             loss: Loss::default(),
+            batches: Batches::default(),
             bypass: Bypass::default(),
             events: Vec::new(),
         };
@@ -344,16 +348,18 @@ impl PeerPaths {
             .chain(&self.candidate)
             .map(MonitoredPath::poll_timeout)
             .chain(self.own_end.poll_timeout())
+            .chain(self.batches.poll_timeout())
             .chain(self.better.map(|better| better.due))
             .min()
     }
 
     /// Returns the next probe that is due, and its path. `token` identifies its reply.
     pub(super) fn poll_probe(&mut self, token: u32, now: Time) -> Option<(Path, ProbeKind)> {
-        self.paths.iter_mut().chain(&mut self.candidate).find_map(|path| {
+        let regular = self.paths.iter_mut().chain(&mut self.candidate).find_map(|path| {
             let kind = path.poll_probe(token, now)?;
             Some((path.path.clone(), kind))
-        })
+        });
+        regular.or_else(|| self.poll_batch_probe(token, now))
     }
 
     /// Returns the state of the link for other nodes if it has changed. Call this after the relay route was updated.
@@ -409,6 +415,7 @@ impl PeerPaths {
                 waited = path.monitor.quality().queue_time();
             }
         }
+        self.events.extend(self.batches.handle_reply(token).then_some(PathEvent::TablesChanged));
         self.update(now);
         waited
     }
@@ -431,57 +438,6 @@ impl PeerPaths {
             path.monitor.handle_probe(kind == ProbeKind::Urgent, now);
         }
         self.update(now);
-    }
-
-    /// Handles the peer's report of missing packets, which came with a reply to a probe. `sent` is the number of packets
-    /// sent so far, without probes and replies.
-    pub(super) fn handle_report(&mut self, sent: u64, missing: u32, now: Time) {
-        let waited = self.selected().map(|path| path.monitor.quality().queue_time());
-        self.loss.handle_report(sent, missing, waited.unwrap_or_default(), now);
-        if self.delivery.handle_report(sent, missing)
-            && let Some(MonitoredPath { path: Path::Relay(route), .. }) = self.selected()
-        {
-            self.events.push(PathEvent::Lossy(Arc::clone(route)));
-        }
-    }
-
-    /// Handles the traffic since the last call. `sent` is the number of packets sent so far, without probes and replies,
-    /// and `long` whether there were long ones since the last call. `kernel` is the number of packets that the
-    /// kernel paths have sent since then, to whatever peers. Paths with traffic are probed more often. Returns
-    /// whether [`PeerPaths::poll_timeout`] may have changed.
-    pub(super) fn handle_traffic(&mut self, sent: u64, long: bool, kernel: u64, now: Time) -> bool {
-        let new = sent.saturating_sub(self.sent);
-        self.sent = sent;
-        let was_idle = std::mem::replace(&mut self.is_idle, new == 0 && kernel == 0 && !long);
-        if !self.is_idle {
-            self.used = now;
-        }
-        let must_measure = self.must_measure(now);
-        if std::mem::replace(&mut self.bypass.is_measuring, must_measure) == must_measure
-            && was_idle
-            && self.is_idle
-        {
-            return false;
-        }
-        let is_routed = self.kernel_path.is_some_and(KernelPath::is_route);
-        for path in self.paths.iter_mut().chain(&mut self.candidate) {
-            let (new, long) = match path.path {
-                Path::Kernel(path) if path.is_route() == is_routed => (kernel, kernel > 0),
-                Path::Kernel(_) => (0, false),
-                _ => (new, long),
-            };
-            let load = match new {
-                _ if must_measure => Load::Busy,
-                0 => Load::Idle,
-                new if new <= properties(&path.path).max_light_packets => Load::Light,
-                _ => Load::Busy,
-            };
-            path.monitor.handle_traffic(load, now);
-            if let Some(mtu) = path.mtu.as_mut().filter(|_| long) {
-                mtu.handle_long_packets(new, path.monitor.quality().rtt().unwrap_or_default(), now);
-            }
-        }
-        true
     }
 
     /// Sets the route for a relayed path. It is used only while it is needed. Returns whether the relayed path

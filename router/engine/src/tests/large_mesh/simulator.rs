@@ -9,6 +9,7 @@ use weft_gossip::{Credentials, RecordPool};
 use super::outside::Outside;
 use super::shell::Shell;
 use super::streams::OpenStream;
+use super::transfers::Transfer;
 use super::transport::{Connection, Dial, Frame, Probe};
 use super::*;
 
@@ -61,6 +62,8 @@ pub(super) struct SimulatedNode {
     check_at: Time,
     /// The peers with which Pods of this node talk.
     pub(super) talks_to: BTreeSet<PeerName>,
+    /// The transfers of long packets to some of them.
+    pub(super) transfers: BTreeMap<PeerName, Transfer>,
     /// The gossip that was sent and received, in bytes.
     pub(super) sent: usize,
     pub(super) received: usize,
@@ -209,6 +212,7 @@ impl LargeMesh {
             wake: None,
             check_at: self.now + TRAFFIC_INTERVAL.mul_f64(self.underlay.chance()),
             talks_to: BTreeSet::new(),
+            transfers: BTreeMap::new(),
             sent: 0,
             received: 0,
             probes: 0,
@@ -308,12 +312,17 @@ impl LargeMesh {
     /// Does what one turn of `daemon::run` does.
     fn run_event_loop(&mut self, at: usize) {
         let now = self.now;
-        let SimulatedNode { engine, reports, .. } = &mut self.hosts[at];
+        let SimulatedNode { engine, reports, transfers, .. } = &mut self.hosts[at];
         for report in reports.drain(..) {
             match report {
-                Report::Probe(_, _, ProbeKind::Mtu(_)) => {}
+                Report::Probe(_, _, ProbeKind::Mtu(_) | ProbeKind::Batch(_)) => {}
                 Report::Probe(peer, via, kind) => engine.mesh.handle_probe(peer, via, kind, now),
-                Report::Reply(peer, token) => engine.mesh.handle_probe_reply(peer, token, now),
+                Report::Reply(peer, token) => {
+                    engine.mesh.handle_probe_reply(peer, token, now);
+                    if let Some(&Transfer { sent, lost }) = transfers.get(&peer) {
+                        engine.mesh.handle_report(peer, sent.into(), lost, now);
+                    }
+                }
             }
         }
         let merged = |mesh: &Self| mesh.hosts[at].engine.mesh.gossip_stats().records_merged;
@@ -397,6 +406,7 @@ impl LargeMesh {
     }
 
     fn check_traffic(&mut self, at: usize) {
+        self.continue_transfers(at);
         let (now, host) = (self.now, &mut self.hosts[at]);
         host.check_at = now + TRAFFIC_INTERVAL;
         host.outside.report(&mut host.engine, now);
@@ -404,7 +414,10 @@ impl LargeMesh {
         let traffic: Vec<_> =
             host.engine.mesh.links().map(|(peer, _)| (peer, packets(peer))).collect();
         host.engine.mesh.handle_traffic(
-            traffic.iter().map(|&(peer, sent)| (peer, sent, false)),
+            traffic.iter().map(|&(peer, sent)| match host.transfers.get(&peer) {
+                Some(transfer) => (peer, transfer.sent.into(), true),
+                None => (peer, sent, false),
+            }),
             0,
             now,
         );

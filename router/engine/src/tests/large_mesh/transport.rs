@@ -185,6 +185,7 @@ impl LargeMesh {
                 if self.underlay.loses_on(&way) {
                     return;
                 }
+                let Some(late) = self.delay_of_probe(at, to, &path, kind) else { return };
                 way.reverse();
                 let via = match path {
                     Path::Direct(pair) => Arrival::Direct(self.underlay.reversed(at, pair)),
@@ -194,7 +195,7 @@ impl LargeMesh {
                     Path::Kernel(path) => Arrival::Kernel(path),
                 };
                 let probe = Probe { from: at, via, way, len, hops, token, kind };
-                self.push(to, waited + self.underlay.latency * hops, Arriving::Probe(probe));
+                self.push(to, waited + late + self.underlay.latency * hops, Arriving::Probe(probe));
             }
             _ => {}
         }

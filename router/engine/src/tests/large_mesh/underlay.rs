@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use weft_forwarding::{Local, Pair};
+use weft_forwarding::{Local, Pair, Path};
 use weft_gossip::Time;
 
 /// The time for which a NAT lets replies in.
@@ -83,6 +83,14 @@ impl Line {
     }
 }
 
+/// The faults of the direct paths to the addresses on an uplink.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Way {
+    pub(super) loses_batches: bool,
+    /// The percentage of all packets that it loses.
+    pub(super) loss: u32,
+}
+
 pub(super) struct Underlay {
     /// The time that a packet takes from one host to another.
     pub(super) latency: Duration,
@@ -90,6 +98,8 @@ pub(super) struct Underlay {
     pub(super) loss: f64,
     /// The additional probability for probes from one host to another.
     pub(super) losses: BTreeMap<[usize; 2], f64>,
+    /// The ways to the addresses on each uplink that are worse than usual.
+    pub(super) ways: BTreeMap<u8, Way>,
     pub(super) places: Vec<Place>,
     pub(super) lines: BTreeMap<usize, Line>,
     /// The bytes that each host has sent and received, with the headers from IP on.
@@ -141,12 +151,18 @@ impl Underlay {
             latency,
             loss: 0.01,
             losses: BTreeMap::new(),
+            ways: BTreeMap::new(),
             places: Vec::new(),
             lines: BTreeMap::new(),
             bytes: Vec::new(),
             mappings: BTreeMap::new(),
             random: seed,
         }
+    }
+
+    pub(super) fn way_of(&self, path: &Path) -> Way {
+        let Path::Direct(pair) = path else { return Way::default() };
+        self.ways.get(&uplink_of(pair.remote.ip())).copied().unwrap_or_default()
     }
 
     /// Returns a random number from 0 to 1 (SplitMix64).

@@ -1,0 +1,121 @@
+//! Notices a direct path that loses batches of datagrams, but carries single ones.
+//!
+//! Some cards, drivers and hypervisors damage the messages that they should split, without an error. When the peer misses
+//! data, a batch of probes follows. If that is lost too, batches and single probes of the same length take turns.
+
+use std::time::Duration;
+
+use weft_api::diagnosis::{Diagnosis, few};
+use weft_forwarding::ProbeKind;
+use weft_gossip::Time;
+
+use super::PeerPaths;
+use crate::mesh::Mesh;
+
+/// The number of single probes that must arrive while no batch does, and the most probes of both kinds in a test. At any
+/// rate of random loss, fewer than one test in 10,000 ends wrongly.
+const WITNESSES: usize = 10;
+const MAX_PROBES: usize = 28;
+
+/// The least time between two probes.
+const INTERVAL: Duration = Duration::from_millis(150);
+
+/// The pause after a test if the peer misses a tenth of the data, and otherwise.
+const SHORT_PAUSE: Duration = Duration::from_secs(4);
+const LONG_PAUSE: Duration = Duration::from_secs(60);
+
+/// The time after a long packet in which a loss may be that of a batch.
+const RECENT: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+struct Test {
+    /// The tokens so far. Batches have the even positions.
+    tokens: Vec<u32>,
+    witnesses: usize,
+    due: Time,
+}
+
+/// The fate of the batches to one peer.
+#[derive(Debug, Default)]
+pub(super) struct Batches {
+    pub(super) are_lost: bool,
+    test: Option<Test>,
+    /// The start of the last test, and the time of the last long packet.
+    tested: Option<Time>,
+    last_long: Option<Time>,
+}
+
+impl Batches {
+    pub(super) fn poll_timeout(&self) -> Option<Time> {
+        self.test.as_ref().map(|test| test.due)
+    }
+
+    pub(super) fn handle_long_packets(&mut self, now: Time) {
+        self.last_long = Some(now);
+    }
+
+    /// Handles the numbers of data packets since the peer's last report.
+    pub(super) fn handle_report(&mut self, sent: u64, lost: u64, now: Time) {
+        let pause = if lost > sent / 10 && !self.are_lost { SHORT_PAUSE } else { LONG_PAUSE };
+        if (lost > 1 || self.are_lost)
+            && self.test.is_none()
+            && self.last_long.is_some_and(|at| now.since(at) < RECENT)
+            && self.tested.is_none_or(|at| now.since(at) >= pause)
+        {
+            (self.test, self.tested) = (Some(Test { due: now, ..Test::default() }), Some(now));
+        }
+    }
+
+    /// Ends a test, because the path has no batches now.
+    pub(super) fn cancel(&mut self) {
+        self.test = None;
+    }
+
+    /// Returns the next probe of `len` bytes, if it is due.
+    pub(super) fn poll_probe(
+        &mut self,
+        token: u32,
+        len: usize,
+        reply_time: Duration,
+        now: Time,
+    ) -> Option<ProbeKind> {
+        let most = if self.are_lost { 1 } else { MAX_PROBES };
+        self.test.take_if(|test| test.due <= now && test.tokens.len() >= most);
+        let test = self.test.as_mut().filter(|test| test.due <= now)?;
+        test.tokens.push(token);
+        let must_wait = [1, most].contains(&test.tokens.len());
+        test.due = now + INTERVAL.max(if must_wait { reply_time } else { reply_time / 4 });
+        Some(if test.tokens.len() % 2 == 1 { ProbeKind::Batch(len) } else { ProbeKind::Mtu(len) })
+    }
+
+    /// Handles a reply. Returns whether [`Self::are_lost`] has changed.
+    pub(super) fn handle_reply(&mut self, token: u32) -> bool {
+        let Some(test) = &mut self.test else { return false };
+        let Some(place) = test.tokens.iter().position(|sent| *sent == token) else { return false };
+        let is_single = place % 2 == 1;
+        test.witnesses += usize::from(is_single);
+        if is_single && test.witnesses < WITNESSES {
+            return false;
+        }
+        self.test = None;
+        std::mem::replace(&mut self.are_lost, is_single) != is_single
+    }
+}
+
+impl Mesh {
+    /// Returns a warning if any path loses batches.
+    pub(in crate::mesh) fn batch_warning(&self) -> Option<Diagnosis> {
+        let peers = self
+            .links()
+            .filter(|(peer, _)| self.paths.get(*peer).is_some_and(PeerPaths::loses_batches));
+        let names = few(peers.map(|(peer, _)| self.label(peer)));
+        (!names.is_empty()).then(|| {
+            Diagnosis::new(format!(
+                "batches of packets to {names} were lost while single ones arrived, so weft sends these packets without \
+                 UDP segmentation offload, which is slower"
+            ))
+            .advise("update the kernel of this host and of its hypervisor")
+            .advise("set offload to off")
+        })
+    }
+}

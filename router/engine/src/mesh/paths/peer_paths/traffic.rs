@@ -1,0 +1,94 @@
+//! What the data to a peer shows about its path.
+
+use std::sync::Arc;
+
+use weft_forwarding::{KernelPath, Path, ProbeKind};
+use weft_gossip::Time;
+
+use super::PeerPaths;
+use crate::mesh::paths::monitor::Load;
+use crate::mesh::paths::{DatagramLimit, MonitoredPath, PathEvent, properties};
+
+impl PeerPaths {
+    /// Handles the peer's report of missing packets, which came with a reply to a probe. `sent` is the number of packets
+    /// sent so far, without probes and replies.
+    pub(in crate::mesh::paths) fn handle_report(&mut self, sent: u64, missing: u32, now: Time) {
+        let waited = self.selected().map(|path| path.monitor.quality().queue_time());
+        self.loss.handle_report(sent, missing, waited.unwrap_or_default(), now);
+        let (new, lost) = self.delivery.news(sent, missing);
+        self.batches.handle_report(new, lost, now);
+        if self.delivery.handle_report(sent, missing)
+            && let Some(MonitoredPath { path: Path::Relay(route), .. }) = self.selected()
+        {
+            self.events.push(PathEvent::Lossy(Arc::clone(route)));
+        }
+    }
+
+    /// Handles the traffic since the last call. `sent` is the number of packets sent so far, without probes and replies,
+    /// and `long` whether there were long ones since the last call. `kernel` is the number of packets that the
+    /// kernel paths have sent since then, to whatever peers. Paths with traffic are probed more often. Returns
+    /// whether [`PeerPaths::poll_timeout`] may have changed.
+    pub(in crate::mesh::paths) fn handle_traffic(
+        &mut self,
+        sent: u64,
+        long: bool,
+        kernel: u64,
+        now: Time,
+    ) -> bool {
+        let new = sent.saturating_sub(self.sent);
+        self.sent = sent;
+        let was_idle = std::mem::replace(&mut self.is_idle, new == 0 && kernel == 0 && !long);
+        if !self.is_idle {
+            self.used = now;
+        }
+        if long {
+            self.batches.handle_long_packets(now);
+        }
+        let must_measure = self.must_measure(now);
+        if std::mem::replace(&mut self.bypass.is_measuring, must_measure) == must_measure
+            && was_idle
+            && self.is_idle
+        {
+            return false;
+        }
+        let is_routed = self.kernel_path.is_some_and(KernelPath::is_route);
+        for path in self.paths.iter_mut().chain(&mut self.candidate) {
+            let (new, long) = match path.path {
+                Path::Kernel(path) if path.is_route() == is_routed => (kernel, kernel > 0),
+                Path::Kernel(_) => (0, false),
+                _ => (new, long),
+            };
+            let load = match new {
+                _ if must_measure => Load::Busy,
+                0 => Load::Idle,
+                new if new <= properties(&path.path).max_light_packets => Load::Light,
+                _ => Load::Busy,
+            };
+            path.monitor.handle_traffic(load, now);
+            if let Some(mtu) = path.mtu.as_mut().filter(|_| long) {
+                mtu.handle_long_packets(new, path.monitor.quality().rtt().unwrap_or_default(), now);
+            }
+        }
+        true
+    }
+
+    /// Returns whether the direct path carries only datagrams that are sent one by one.
+    pub(crate) fn loses_batches(&self) -> bool {
+        self.batches.are_lost
+    }
+
+    pub(super) fn poll_batch_probe(&mut self, token: u32, now: Time) -> Option<(Path, ProbeKind)> {
+        self.batches.poll_timeout()?;
+        let has_batches = |used: &&MonitoredPath| {
+            used.is_alive()
+                && used.path.batch_ends().is_some()
+                && used.datagram_limit() == DatagramLimit::UNLIMITED
+        };
+        let Some(used) = self.selected().filter(has_batches) else {
+            self.batches.cancel();
+            return None;
+        };
+        let (path, reply_time) = (used.path.clone(), used.monitor.reply_time());
+        Some((path, self.batches.poll_probe(token, self.config.max_datagram, reply_time, now)?))
+    }
+}
