@@ -73,6 +73,16 @@ impl HostNetwork {
         self.uplink_networks.iter().any(|net| net.addr().is_ipv4() == ip.is_ipv4())
     }
 
+    /// Returns whether packets to a private address would leave by an uplink that has only public ones. Hosters take that for a scan.
+    pub fn would_leak(&self, ip: IpAddr) -> bool {
+        let uplinks = self.uplink_networks.iter().map(IpNet::addr);
+        !is_public(ip)
+            && self.has_uplink_for(ip)
+            && uplinks.filter(|own| own.is_ipv4() == ip.is_ipv4()).all(is_public)
+            && !self.omits_private_routes
+            && !self.routed.iter().chain(&self.networks).any(|network| network.contains(&ip))
+    }
+
     /// Returns whether the host has a dialable IPv4 address.
     pub fn has_ipv4(&self) -> bool {
         self.dialable.iter().any(|net| net.addr().is_ipv4())

@@ -200,7 +200,9 @@ impl Mesh {
         missed.sort_by_key(|name| *name <= last);
         let addresses =
             missed.into_iter().filter_map(|name| Some((name, topology.last_address_of(name)?)));
-        rejoin.sought = addresses.take(SOUGHT).collect();
+        let host = &self.paths.underlay.host;
+        rejoin.sought =
+            addresses.filter(|(_, at)| !host.would_leak(at.ip())).take(SOUGHT).collect();
         rejoin.search_at = Some(now + SEARCH_INTERVAL);
     }
 

@@ -19,7 +19,7 @@ const MAX_GUESSED: usize = 2;
 /// The host's network, and what follows from it for the addresses of peers.
 #[derive(Debug, Default)]
 pub(crate) struct Underlay {
-    pub(super) host: HostNetwork,
+    pub(crate) host: HostNetwork,
     /// The first 96 bits of the IPv6 addresses at which a NAT64 offers the IPv4 Internet (RFC 6052), and the peer
     /// that has shown them.
     nat64: Option<(u128, PeerName)>,
@@ -28,7 +28,7 @@ pub(crate) struct Underlay {
 impl Underlay {
     /// Returns the addresses at which a peer may be reached: those at which other nodes see it, and those of its
     /// interfaces that this host can reach.
-    pub(super) fn addresses_of(
+    pub(crate) fn addresses_of(
         &self,
         node: &Node,
         us: PeerName,
@@ -39,7 +39,9 @@ impl Underlay {
             node.topology().sightings(us).any(|own| all.iter().any(|it| it.ip() == own.ip()));
         // Many sites use the same private addresses.
         let is_useful = |ip: IpAddr| {
-            !self.host.has_address(ip) && (shares_nat || is_public(ip) || self.host.is_on_link(ip))
+            !self.host.has_address(ip)
+                && !self.host.would_leak(ip)
+                && (shares_nat || is_public(ip) || self.host.is_on_link(ip))
         };
         all.extend(node.announced_addresses(peer).iter().filter(|it| is_useful(it.ip())));
         all.into_iter().map(|address| self.translated(address)).take(MAX_TRIED).collect()
@@ -62,6 +64,8 @@ impl Underlay {
             let own = node.announced_addresses(peer).iter().filter(is_routed);
             all.extend(own.filter(|it| !self.host.has_address(it.ip())).take(MAX_GUESSED));
         }
+        let used = node.topology().link(node.name(), peer).map(|link| link.address);
+        all.retain(|address| Some(*address) == used || !self.host.would_leak(address.ip()));
         all
     }
 

@@ -3,6 +3,7 @@
 //!
 //! `WEFT_MESH_NODES` changes the number of nodes, and `WEFT_MESH_SEED` the history.
 
+mod addresses;
 mod agreement;
 mod conditions;
 mod ephemeral;
