@@ -7,7 +7,8 @@ use weft_crypto::PeerName;
 
 use super::Node;
 use crate::{
-    Event, Time, codec,
+    Event, Time,
+    codec::{self, Fields},
     limits::MAX_CANDIDATES,
     membership::is_dialable,
     record::{Key, Kind, Record},
@@ -18,14 +19,30 @@ use crate::{
 pub(super) struct Uplink {
     addresses: Vec<SocketAddr>,
     is_metered: bool,
+    fields: Fields,
 }
+
+/// The field with the addresses that the operator has named.
+const NAMED: u16 = 1;
 
 impl Node {
     /// Announces the addresses at which this node listens, the most useful first, and whether each byte costs money.
-    pub fn set_uplink(&mut self, mut addresses: Vec<SocketAddr>, is_metered: bool, now: Time) {
+    /// `named` are those at which the operator says that others reach it.
+    pub fn set_uplink(
+        &mut self,
+        mut addresses: Vec<SocketAddr>,
+        named: &[SocketAddr],
+        is_metered: bool,
+        now: Time,
+    ) {
         addresses.truncate(MAX_CANDIDATES);
-        let has_news = is_metered || !addresses.is_empty();
-        let value = has_news.then(|| codec::encode(&Uplink { addresses, is_metered }));
+        let mut fields = Fields::default();
+        // Every release that knows this kind of record skips further fields.
+        if !named.is_empty() {
+            fields.set(NAMED, &Vec::from_iter(named.iter().copied().take(MAX_CANDIDATES)));
+        }
+        let has_news = is_metered || !addresses.is_empty() || !named.is_empty();
+        let value = has_news.then(|| codec::encode(&Uplink { addresses, is_metered, fields }));
         self.stage_if_new(Key::of(Kind::UPLINK), value);
         self.settle(now);
     }
@@ -33,6 +50,13 @@ impl Node {
     /// Returns the addresses that a node has announced. They change with [`Event::UplinksChanged`].
     pub fn announced_addresses(&self, node: PeerName) -> &[SocketAddr] {
         self.decoded.uplinks.get(&node).map_or(&[], |uplink| &uplink.addresses)
+    }
+
+    /// Returns the addresses at which the operator of a node says that others reach it.
+    pub fn named_addresses(&self, node: PeerName) -> Vec<SocketAddr> {
+        let uplink = self.decoded.uplinks.get(&node);
+        let named = uplink.and_then(|uplink| uplink.fields.get::<Vec<SocketAddr>>(NAMED).ok()?);
+        named.into_iter().flatten().take(MAX_CANDIDATES).filter(is_of_other_host).collect()
     }
 
     /// Returns whether a node has announced that its uplink is metered.
@@ -51,11 +75,13 @@ impl Node {
             if uplink.addresses.len() > MAX_CANDIDATES {
                 return Err("too many addresses".into());
             }
-            uplink.addresses.retain(|address| {
-                is_dialable(address) && !address.ip().to_canonical().is_loopback()
-            });
+            uplink.addresses.retain(is_of_other_host);
             self.decoded.uplinks.insert(record.origin(), uplink);
         }
         Ok(())
     }
+}
+
+fn is_of_other_host(address: &SocketAddr) -> bool {
+    is_dialable(address) && !address.ip().to_canonical().is_loopback()
 }

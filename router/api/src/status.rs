@@ -59,6 +59,10 @@ pub struct Router {
     /// Whether the operator has named that URL, with `tcp-announce`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_listener_named: bool,
+    /// The addresses at which others probably reach the node, although its interfaces may lack them: those of the setting
+    /// `announce`, and the one at which most nodes see it beyond a NAT.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub outside_addresses: Vec<String>,
     /// Whether only operators know the secret of the mesh.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub locked: bool,

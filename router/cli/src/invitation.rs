@@ -41,7 +41,18 @@ impl Invitation {
             Some(address) => vec![address.for_token(port)],
             None => {
                 let mesh: Vec<IpNet> = ranges.iter().filter_map(|it| it.parse().ok()).collect();
-                own_addresses(&mesh)?.iter().map(|address| format!("{address}:{port}")).collect()
+                let outside = status
+                    .router
+                    .outside_addresses
+                    .iter()
+                    .filter_map(|text| text.parse::<PeerAddr>().ok());
+                let mut all: Vec<_> = outside.map(|address| address.for_token(port)).collect();
+                let own = own_addresses(&mesh)
+                    .or_else(|error| if all.is_empty() { Err(error) } else { Ok(Vec::new()) })?;
+                for address in own.iter().map(|address| format!("{address}:{port}")) {
+                    all.extend((!all.contains(&address)).then_some(address));
+                }
+                all
             }
         };
         let urls = status.router.listeners.iter().filter_map(|url| url.parse::<PeerAddr>().ok());

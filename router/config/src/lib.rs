@@ -74,6 +74,12 @@ pub struct Config {
     #[arg(long, help_heading = PATHS, value_name = "PORT", default_value = "6783", value_parser = value::port)]
     pub port: u16,
 
+    /// Addresses at which other nodes reach this one, each as ADDRESS[:PORT]
+    ///
+    /// Set it behind a 1:1 NAT, as in most clouds, or a forwarded port. Join tokens then carry these addresses.
+    #[arg(long, help_heading = PATHS, value_name = "ADDRESS[:PORT],..", value_parser = value::own_address)]
+    pub announce: Vec<(std::net::IpAddr, Option<u16>)>,
+
     /// TCP port, or ADDR:PORT, on which nodes without UDP can connect to this one, or off
     ///
     /// It speaks TLS and WebSocket. Port 443 passes most firewalls and proxies.

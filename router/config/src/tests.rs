@@ -101,6 +101,7 @@ fn every_setting_has_a_flag_a_variable_and_a_key() {
         ("metered", "[\"wwan0\", \"ppp0\"]", "wwan0,ppp0"),
         ("uplink_rate", "\"2.5mbit\"", "2500 kbit/s"),
         ("offload", "\"off\"", "off"),
+        ("announce", "[\"192.0.2.1\", \"[2001:db8::1]:7000\"]", "192.0.2.1,[2001:db8::1]:7000"),
         ("copy_dscp", "\"on\"", "on"),
         ("isolate_networks", "true", "on"),
         ("cipher", "\"chacha20-poly1305\"", "chacha20-poly1305"),

@@ -1,7 +1,7 @@
 //! Parsers of the settings' values. Their errors say what would be valid.
 
 use std::fmt::Display;
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::num::{NonZeroU8, NonZeroU64};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -136,6 +136,19 @@ pub(super) fn port(text: &str) -> Result<u16, String> {
         ),
         false => why,
     })
+}
+
+/// Parses an address at which other hosts reach this one, and its port if it has one.
+pub(super) fn own_address(text: &str) -> Result<(IpAddr, Option<u16>), &'static str> {
+    const FORM: &str = "must be an IP address, as in 203.0.113.7 or [2001:db8::7]:6783; a name belongs in peers on the other nodes";
+    let Ok(PeerAddr { host, port, path: None }) = text.parse() else { return Err(FORM) };
+    let ip = host.parse::<IpAddr>().map_err(|_| FORM)?.to_canonical();
+    let is_local = ip.is_unspecified() || ip.is_loopback() || ip.is_multicast();
+    if is_local {
+        Err("must be an address at which other hosts reach this one")
+    } else {
+        Ok((ip, port))
+    }
 }
 
 /// Returns a parser of a switch. [`super::resolve`] turns its other words into these two.

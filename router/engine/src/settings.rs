@@ -52,6 +52,8 @@ pub struct Settings {
     pub trusted_subnets: Vec<IpNet>,
     /// Whether plain routes are tried there.
     pub plain_routes: bool,
+    /// The addresses at which the operator says that others reach this node.
+    pub announce: Vec<std::net::SocketAddr>,
     /// The uplinks on which bytes cost money.
     pub metered: Metered,
     /// Whether the networks of containers are isolated unless they say otherwise.

@@ -54,6 +54,12 @@ impl Engine {
                     self.settings.listening,
                     Some(crate::Listening::Url(_))
                 ),
+                outside_addresses: self
+                    .mesh
+                    .outside_addresses()
+                    .iter()
+                    .map(ToString::to_string)
+                    .collect(),
                 locked: self.mesh.node.trust().is_locked(),
                 discovery: self.settings.discovery,
                 targets: self.mesh.targets().cloned().collect(),

@@ -51,6 +51,11 @@ pub(super) fn settings(
         annotated_addresses: config.annotated_addresses.clone(),
         trusted_subnets: config.trusted_subnets.clone(),
         plain_routes: config.plain_routes,
+        announce: config
+            .announce
+            .iter()
+            .map(|(ip, port)| (*ip, port.unwrap_or(config.port)).into())
+            .collect(),
         metered: config.metered.clone(),
         isolate_networks: config.isolate_networks,
         copy_dscp: config.copy_dscp,

@@ -1,5 +1,7 @@
 //! Underlays on which the automatic choices are hard, and the settings that overrule them.
 
+use weft_lab::Nat;
+
 use crate::harness::Lab;
 
 #[test]
@@ -22,4 +24,41 @@ fn transfer_completes_although_the_card_loses_batches() {
     lab.launch(2, &["h1", "--offload", "off"]);
     lab.upload(2, &hub, 1 << 20);
     assert!(lab.shell(1, "nft list table ip card").contains("packets 0 "));
+}
+
+/// h1 and h2 are in a cloud, and know each other by their private addresses.
+#[test]
+fn site_reaches_the_machines_behind_a_one_to_one_nat() {
+    let lab = Lab::up("cloud", 3);
+    for (host, kind) in [(1, Nat::Cone), (2, Nat::Cone), (3, Nat::Restricted)] {
+        lab.nat(host, kind).expect("the NAT is set up");
+    }
+    connect_privately(&lab);
+    // Only the site's own packets can show it the way to h2.
+    lab.shell(2, "nft 'table ip group { chain c { type filter hook output priority 0; oifname eth0 ct state new drop; }; }'");
+    lab.launch(1, &["--ipalloc-init", "founder", "--announce", "10.99.0.77"]);
+    lab.launch(2, &["172.31.0.1", "--announce", "10.99.0.2"]);
+    lab.launch(3, &["10.99.0.1"]);
+    lab.await_address(3, 2, "10.99.0.2:");
+    lab.await_warning(
+        1,
+        "the setting announce names 10.99.0.77, but other nodes see this one at 10.99.0.1",
+    );
+    let line = lab.weft_ok(1, &["token", "new"], "");
+    let token = weft_crypto::JoinToken::parse(line.split_whitespace().last().expect("a token"));
+    assert_eq!(token.expect("it is valid").peers[..2], ["10.99.0.77:6783", "10.99.0.1:6783"]);
+}
+
+/// Connects h1 and h2 by a second interface, `private`.
+fn connect_privately(lab: &Lab) {
+    lab.shell(
+        1,
+        &format!("ip link add private type veth peer name private netns {}", lab.namespace(2)),
+    );
+    for host in [1, 2] {
+        lab.shell(
+            host,
+            &format!("ip link set private up; ip address add 172.31.0.{host}/24 dev private"),
+        );
+    }
 }

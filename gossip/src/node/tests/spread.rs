@@ -179,7 +179,7 @@ fn nodes_agree_about_a_dead_node_although_none_has_all_its_records() {
 #[test]
 fn metered_node_ends_its_pause_for_a_gap_but_not_for_other_records() {
     let mut mesh = full_mesh(2);
-    mesh.nodes[0].set_uplink(Vec::new(), true, mesh.now);
+    mesh.nodes[0].set_uplink(Vec::new(), &[], true, mesh.now);
     mesh.pass(Duration::from_secs(1000));
     let rounds = mesh.nodes[1].stats.rounds_equal;
     publish(&mut mesh, 0, Duration::from_secs(10));
@@ -188,7 +188,7 @@ fn metered_node_ends_its_pause_for_a_gap_but_not_for_other_records() {
     // The first of two records is lost, and so is each offer of it.
     mesh.nodes[1].set_groups(Groups::Joined([[224, 0, 2, 1].into()].into()), mesh.now);
     while mesh.nodes[1].poll_transmit().is_some() {}
-    mesh.nodes[1].set_uplink(vec![address(1)], false, mesh.now);
+    mesh.nodes[1].set_uplink(vec![address(1)], &[], false, mesh.now);
     mesh.settle();
     let (until, step) = (mesh.now + 5 * REPAIR, Duration::from_millis(100));
     while mesh.now < until {

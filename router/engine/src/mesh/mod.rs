@@ -337,6 +337,7 @@ impl Mesh {
         all.extend(Code::ConnectionLimit.each(self.refusal_warnings()));
         all.extend(Code::PacketsLost.each(self.loss_warnings(now)));
         all.extend(Code::PacketsLost.each(self.batch_warning()));
+        all.extend(Code::Setting.each(self.announce_warning()));
         all.extend(Code::KernelPath.each(self.kernel_failures.iter().cloned()));
         all.extend(Code::SettingsDiffer.each(self.setting_warnings()));
         all.extend(Code::WrongSecret.each(self.wrong_secret_warning(now)));

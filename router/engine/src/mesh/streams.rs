@@ -306,9 +306,12 @@ impl Mesh {
                 let seen = self.node.observed().into_keys().map(|address| address.ip());
                 let seen: BTreeSet<IpAddr> =
                     seen.filter(|ip| is_public(*ip) && !self.network().has_address(*ip)).collect();
-                let all = seen
-                    .into_iter()
+                let named = self.settings.announce.iter().map(SocketAddr::ip);
+                let named =
+                    named.filter(|ip| !self.network().has_address(*ip) && seen.first() != Some(ip));
+                let all = named
                     .take(1)
+                    .chain(seen.first().copied())
                     .chain(self.network().dialable.iter().map(|it| it.addr()));
                 all.map(|ip| format!("{URL_PREFIX}{}", SocketAddr::new(ip, *port))).collect()
             }

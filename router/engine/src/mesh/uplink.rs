@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
+use weft_api::diagnosis::{Diagnosis, few};
 use weft_crypto::PeerName;
 use weft_desired::network::{Egress, HostNetwork, is_public};
 use weft_forwarding::{Metered, Path};
@@ -55,7 +56,8 @@ impl Underlay {
             .collect()
     }
 
-    /// Returns the addresses at which others see a peer. If this host's uplinks lack their family, adds the peer's own addresses
+    /// Returns the addresses at which others see a peer, or that its operator has named.
+    /// If this host's uplinks lack their family, adds the peer's own addresses
     /// of the other one, even private ones.
     pub(super) fn likely_addresses_of(&self, node: &Node, peer: PeerName) -> BTreeSet<SocketAddr> {
         let mut all = node.topology().addresses_of(peer);
@@ -66,6 +68,11 @@ impl Underlay {
         }
         let used = node.topology().link(node.name(), peer).map(|link| link.address);
         all.retain(|address| Some(*address) == used || !self.host.would_leak(address.ip()));
+        all.extend(
+            node.named_addresses(peer)
+                .into_iter()
+                .filter(|named| !self.host.has_address(named.ip())),
+        );
         all
     }
 
@@ -128,7 +135,48 @@ impl Mesh {
         };
         let addresses =
             self.network().dialable.iter().map(|net| (net.addr(), self.settings.port).into());
-        self.node.set_uplink(addresses.collect(), is_metered, now);
+        self.node.set_uplink(addresses.collect(), &self.settings.announce, is_metered, now);
+    }
+
+    /// Returns the named addresses, and the one at which most nodes see this one beyond a NAT.
+    pub(crate) fn outside_addresses(&self) -> Vec<SocketAddr> {
+        let translated = self
+            .node
+            .observed()
+            .into_iter()
+            .filter(|(seen, _)| !self.network().has_address(seen.ip()));
+        let best = translated.max_by_key(|(seen, nodes)| (*nodes, is_public(seen.ip())));
+        // Only a forwarded port admits a stranger, and that is usually the node's own.
+        let seen = best.map(|(seen, _)| SocketAddr::new(seen.ip(), self.settings.port));
+        let named = &self.settings.announce;
+        named
+            .iter()
+            .copied()
+            .chain(seen.filter(|seen| named.iter().all(|own| own.ip() != seen.ip())))
+            .collect()
+    }
+
+    /// Returns a warning if the nodes beyond a NAT or on the Internet see this one only at other addresses than the named ones.
+    pub(super) fn announce_warning(&self) -> Option<Diagnosis> {
+        let (named, first) = (&self.settings.announce, self.settings.announce.first()?);
+        let mut seen =
+            BTreeSet::from_iter(self.node.observed().into_keys().map(|address| address.ip()));
+        if named.iter().any(|own| seen.contains(&own.ip()) || self.network().has_address(own.ip()))
+        {
+            return None;
+        }
+        seen.retain(|ip| {
+            ip.is_ipv4() == first.is_ipv4() && (is_public(*ip) || !self.network().has_address(*ip))
+        });
+        (!seen.is_empty()).then(|| {
+            let seen = few(seen.iter().map(IpAddr::to_string));
+            Diagnosis::new(format!(
+                "the setting announce names {}, but other nodes see this one at {seen}",
+                first.ip()
+            ))
+            .advise("correct the setting")
+            .advise("name both addresses, if this host has both")
+        })
     }
 
     /// Returns the interfaces that carry packets to peers outside of the host's own networks. Without such peers, it is the one

@@ -8,6 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use quinn::Connection;
 use tokio::time::{sleep, timeout};
 use tracing::info;
@@ -74,10 +76,12 @@ pub(in crate::daemon) async fn redeem(
     let last = if errors.is_empty() { "it has no address".to_owned() } else { errors.join("; ") };
     Err(Diagnosis::new(format!("no member answered at {}: {last}", token.peers.join(", ")))
         .advise("check the address and the firewalls")
-        .advise("create a new token there"))
+        .advise(
+            "create a new token there, with --address if that host has another one from outside",
+        ))
 }
 
-/// Dials peers in turn until one answers. `last` gets the errors.
+/// Dials all peers until one answers. `last` gets the errors.
 async fn repeat<'a, F: Future<Output = Result<Connection, String>>>(
     peers: &[&'a String],
     delay: Duration,
@@ -86,8 +90,10 @@ async fn repeat<'a, F: Future<Output = Result<Connection, String>>>(
 ) -> Connection {
     sleep(delay).await;
     loop {
-        for peer in peers {
-            match dial(peer).await {
+        let dials = peers.iter().map(|peer| dial(peer).map(move |result| (peer, result)));
+        let mut dials: FuturesUnordered<_> = dials.collect();
+        while let Some((peer, result)) = dials.next().await {
+            match result {
                 Ok(connection) => return connection,
                 Err(error) if last.as_ref() == Some(&error) => {}
                 Err(error) => {

@@ -132,6 +132,7 @@ pub(super) mod tests {
             ready: true,
             why_not_ready: None,
             router: Router {
+                outside_addresses: Vec::new(),
                 is_listener_named: Default::default(),
                 locked: false,
                 listeners: Default::default(),
