@@ -48,6 +48,15 @@ impl Underlay {
         all.into_iter().map(|address| self.translated(address)).take(MAX_TRIED).collect()
     }
 
+    /// Returns the addresses of a peer that are compared with the one in use. Those that nobody uses may be on a spare uplink.
+    pub(super) fn rivals_of(&self, node: &Node, peer: PeerName) -> Vec<SocketAddr> {
+        let is_near = |address: &SocketAddr| {
+            self.host.is_on_link(address.ip()) && !self.host.has_address(address.ip())
+        };
+        let near = node.announced_addresses(peer).iter().copied().filter(is_near);
+        self.dialled_addresses_of(node, peer).into_iter().chain(near).collect()
+    }
+
     /// Returns the addresses at which a peer is dialled. A dial takes long, so the others are left to probes.
     pub(super) fn dialled_addresses_of(&self, node: &Node, peer: PeerName) -> BTreeSet<SocketAddr> {
         self.likely_addresses_of(node, peer)

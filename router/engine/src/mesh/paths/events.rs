@@ -3,7 +3,7 @@
 use tracing::field::display;
 use tracing::{debug, info, warn};
 use weft_crypto::PeerName;
-use weft_forwarding::{Arrival, Pair, ProbeKind, ShortId};
+use weft_forwarding::{Arrival, Metered, Pair, ProbeKind, ShortId};
 use weft_gossip::Time;
 
 use super::routes::relays_of;
@@ -89,6 +89,11 @@ impl Mesh {
             if let Some(paths) = self.paths.peers.get_mut(&peer)
                 && paths.handle_traffic(sent, long, kernel, now)
             {
+                // The faster way may be the one that costs money.
+                if self.settings.metered == Metered::Never && !self.node.is_metered(peer) {
+                    let rivals = || self.paths.underlay.rivals_of(&self.node, peer);
+                    self.outputs.extend(paths.challenge(rivals, now));
+                }
                 self.paths.timers.update(peer, paths);
             }
         }

@@ -21,11 +21,11 @@ const CALM: Duration = Duration::from_secs(15);
 
 /// A path is lossy if it loses one of this many packets. One TCP stream loses up to a ninth in a short queue,
 /// and several senders that fill a path can lose more.
-const ONE_IN: u64 = 5;
+pub(super) const ONE_IN: u64 = 5;
 const ONE_IN_IF_FULL: u64 = 3;
 
 /// A path is full if most replies wait this long in queues, or if it delivers this many packets a second.
-const FULL_QUEUE: Duration = Duration::from_millis(10);
+pub(super) const FULL_QUEUE: Duration = Duration::from_millis(10);
 const FULL_RATE: u64 = 1000;
 
 /// The number of peers up to which each has its own warning. The loss to more probably has one cause, near this node.

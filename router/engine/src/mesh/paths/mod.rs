@@ -9,6 +9,7 @@
 mod batches;
 mod budget;
 mod cadence;
+mod contest;
 mod delivery;
 mod events;
 mod kinds;
@@ -23,6 +24,7 @@ mod quality;
 mod relays;
 mod routes;
 mod rtt_class;
+mod throughput;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};

@@ -59,6 +59,8 @@ pub(super) enum Origin {
     Peer,
     /// This node prefers it.
     Own,
+    /// It has delivered better than the direct path.
+    Contest,
 }
 
 impl MonitoredPath {

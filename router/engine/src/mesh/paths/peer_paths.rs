@@ -29,11 +29,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ipnet::IpNet;
 use weft_gossip::{LinkState, Time};
 
 use super::batches::Batches;
 use super::budget::Patience;
 use super::cadence::{Cadence, Witnesses};
+use super::contest::Contest;
 use super::delivery::Delivery;
 use super::loss::Loss;
 use super::monitor::{PathEnd, Suspicion};
@@ -41,6 +43,7 @@ use super::mtu::PathMtu;
 use super::own_end::OwnEnd;
 use super::path::{MonitoredPath, select, select_kernel};
 use super::punch::Punch;
+use super::throughput::Throughput;
 use super::{PathConfig, PathEvent, rtt_class};
 use crate::link::{LinkId, is_virtual};
 use crate::mesh::LinkInfo;
@@ -87,6 +90,10 @@ pub struct PeerPaths {
     second: Option<(SocketAddr, Time)>,
     /// A better address of the peer, which the direct path has left.
     better: Option<moves::BetterAddress>,
+    /// The last address that the direct path has left without the peer's request.
+    former: Option<SocketAddr>,
+    /// The host's LANs.
+    lans: Vec<IpNet>,
     own_end: OwnEnd,
     /// See [`crate::SharedSettings::knows_uplinks`].
     knows_uplinks: bool,
@@ -108,6 +115,8 @@ pub struct PeerPaths {
     delivery: Delivery,
     pub(super) loss: Loss,
     batches: Batches,
+    throughput: Throughput,
+    contest: Contest,
     bypass: Bypass,
     events: Vec<PathEvent>,
 }
@@ -131,6 +140,8 @@ impl PeerPaths {
             ignored: None,
             second: None,
             better: None,
+            former: None,
+            lans: Vec::new(),
             own_end: OwnEnd::default(),
             knows_uplinks: link.settings.knows_uplinks,
             cadence: Cadence::new(link.settings.knows_uplinks),
@@ -145,6 +156,8 @@ impl PeerPaths {
             delivery: Delivery::default(),
             loss: Loss::default(),
             batches: Batches::default(),
+            throughput: Throughput::default(),
+            contest: Contest::default(),
             bypass: Bypass::default(),
             events: Vec::new(),
         };
@@ -349,6 +362,7 @@ impl PeerPaths {
             .map(MonitoredPath::poll_timeout)
             .chain(self.own_end.poll_timeout())
             .chain(self.batches.poll_timeout())
+            .chain(self.contest.poll_timeout())
             .chain(self.better.map(|better| better.due))
             .min()
     }
@@ -359,7 +373,9 @@ impl PeerPaths {
             let kind = path.poll_probe(token, now)?;
             Some((path.path.clone(), kind))
         });
-        regular.or_else(|| self.poll_batch_probe(token, now))
+        regular
+            .or_else(|| self.poll_batch_probe(token, now))
+            .or_else(|| self.poll_contest(token, now))
     }
 
     /// Returns the state of the link for other nodes if it has changed. Call this after the relay route was updated.
@@ -415,6 +431,7 @@ impl PeerPaths {
                 waited = path.monitor.quality().queue_time();
             }
         }
+        self.contest.handle_reply(token, now);
         self.events.extend(self.batches.handle_reply(token).then_some(PathEvent::TablesChanged));
         self.update(now);
         waited

@@ -2,7 +2,7 @@
 
 use weft_forwarding::Path;
 
-use super::underlay::Way;
+use super::underlay::{Way, address_on};
 use super::*;
 
 /// The packets that a transfer sends between two checks of the traffic, unless its way is slower.
@@ -24,7 +24,7 @@ impl LargeMesh {
 
     fn sends_batches(&self, from: usize, to: usize) -> bool {
         let paths = self.hosts[from].engine.mesh.paths().get(self.name(to));
-        !paths.is_some_and(crate::PeerPaths::loses_batches)
+        !paths.is_some_and(PeerPaths::loses_batches)
     }
 
     pub(super) fn continue_transfers(&mut self, from: usize) {
@@ -35,7 +35,7 @@ impl LargeMesh {
             // TCP then sends two segments at a time, and repeats them one by one.
             let (sent, loss) = match way.loses_batches && self.sends_batches(from, to) {
                 true => (4, 50),
-                false => (DEMAND, way.loss),
+                false => (way.capacity.unwrap_or(DEMAND), way.loss + way.data_loss),
             };
             transfer.sent += sent;
             transfer.lost += sent * loss / 100;
@@ -46,15 +46,18 @@ impl LargeMesh {
     /// Returns the time that a probe loses by the faults of its way, unless it is lost there.
     pub(super) fn delay_of_probe(
         &mut self,
-        _from: usize,
-        _to: usize,
+        from: usize,
+        to: usize,
         path: &Path,
         kind: ProbeKind,
     ) -> Option<Duration> {
         let way = self.underlay.way_of(path);
         let is_lost = way.loses_batches && matches!(kind, ProbeKind::Batch(_))
             || way.loss > 0 && 100.0 * self.underlay.chance() < way.loss.into();
-        (!is_lost).then_some(Duration::ZERO)
+        let is_full = way.capacity.is_some()
+            && self.hosts[from].transfers.contains_key(&self.name(to))
+            && self.selected(from, to).as_ref() == Some(path);
+        (!is_lost).then(|| way.delay + Duration::from_millis(150) * u32::from(is_full))
     }
 }
 
@@ -87,4 +90,84 @@ fn random_loss_does_not_end_batches() {
         mesh.run(1);
         assert!(mesh.sends_batches(0, 1));
     }
+}
+
+impl LargeMesh {
+    /// Returns two nodes with a transfer to the first one, which has an address on each of two uplinks.
+    fn with_two_ways() -> Self {
+        let mut mesh = Self::empty(CONN_LIMIT);
+        mesh.underlay.loss = 0.0;
+        mesh.configure = |settings| settings.announce = vec![address_on(0, 0), address_on(0, 1)];
+        mesh.add(Place { uplinks: &[0, 1], ..Place::default() }, &[0]);
+        mesh.configure = |_| {};
+        mesh.add(Place::default(), &[0]);
+        mesh.await_that(60, Self::is_complete);
+        mesh.start_transfer(1, 0);
+        mesh
+    }
+
+    fn way_in_use(&self) -> u8 {
+        let paths = self.hosts[1].engine.mesh.paths().get(self.name(0));
+        u8::from(paths.and_then(PeerPaths::direct_address) == Some(address_on(0, 1)))
+    }
+
+    /// Runs for some seconds, and returns the number of changes of the way.
+    fn moves_in(&mut self, seconds: usize) -> usize {
+        let has_moved = |_: &usize| {
+            let before = self.way_in_use();
+            self.run(1);
+            self.way_in_use() != before
+        };
+        (0..seconds).filter(has_moved).count()
+    }
+}
+
+#[test]
+fn traffic_leaves_the_worse_of_two_ways_within_thirty_seconds() {
+    let sound = Way::default();
+    let late = Way { delay: Duration::from_millis(100), ..sound };
+    for fault in [
+        Way { loss: 30, ..sound },
+        Way { data_loss: 30, ..sound },
+        Way { capacity: Some(20), ..sound },
+        late,
+    ] {
+        for age in [0, 7, 100, 700] {
+            let mut mesh = LargeMesh::with_two_ways();
+            assert_eq!(mesh.moves_in(age), 0);
+            mesh.underlay.ways.insert(0, fault);
+            println!("{fault:?} after {age} s");
+            println!("{:?}", mesh.await_that(30, |mesh| mesh.way_in_use() == 1));
+            assert_eq!(mesh.moves_in(600), 0);
+        }
+    }
+}
+
+#[test]
+fn like_ways_are_tried_at_most_once() {
+    let sound = Way::default();
+    for way in [
+        Way { loss: 5, ..sound },
+        Way { loss: 25, ..sound },
+        Way { data_loss: 30, ..sound },
+        Way { capacity: Some(20), ..sound },
+    ] {
+        let mut mesh = LargeMesh::with_two_ways();
+        mesh.run(1);
+        mesh.underlay.ways = [(0, way), (1, way)].into();
+        let moves = mesh.moves_in(3000);
+        assert!(moves <= 1, "{moves} with {way:?}");
+    }
+}
+
+#[test]
+fn traffic_returns_from_a_way_that_is_near_but_narrow() {
+    let mut mesh = LargeMesh::with_two_ways();
+    mesh.run(1);
+    mesh.underlay.ways = [(0, 500), (1, 20)]
+        .map(|(uplink, most)| (uplink, Way { capacity: Some(most), ..Way::default() }))
+        .into();
+    mesh.await_that(30, |mesh| mesh.way_in_use() == 1);
+    mesh.await_that(15, |mesh| mesh.way_in_use() == 0);
+    assert_eq!(mesh.moves_in(3000), 0);
 }

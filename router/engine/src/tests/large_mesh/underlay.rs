@@ -89,6 +89,11 @@ pub(super) struct Way {
     pub(super) loses_batches: bool,
     /// The percentage of all packets that it loses.
     pub(super) loss: u32,
+    /// The percentage of the data that it loses besides.
+    pub(super) data_loss: u32,
+    pub(super) delay: Duration,
+    /// The packets that it carries between two checks of the traffic. A transfer fills its queue.
+    pub(super) capacity: Option<u32>,
 }
 
 pub(super) struct Underlay {

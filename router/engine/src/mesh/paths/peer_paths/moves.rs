@@ -11,12 +11,14 @@
 //!
 //! Each node chooses its own pair, and the two choices may differ. Packets then arrive from the peer's *second address*.
 //!
-//! After an outage, any address may be the first to work again. So a path that has left a trusted or private address keeps trying it.
+//! After an outage, any address may be the first to work again. So a path that has left a trusted network or a LAN keeps
+//! trying it. Other addresses are compared by [`super::super::contest`].
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
+use ipnet::IpNet;
 use weft_desired::network::{Egress, HostNetwork};
 use weft_forwarding::{Arrival, Local, Pair, Path};
 use weft_gossip::Time;
@@ -27,6 +29,7 @@ use crate::mesh::paths::monitor::Suspicion;
 use crate::mesh::paths::own_end::Rerouting;
 use crate::mesh::paths::path::{MonitoredPath, Origin, Validation};
 use crate::mesh::paths::punch::Punch;
+use crate::mesh::paths::throughput::Throughput;
 use crate::output::Output;
 
 /// The time in which a candidate path must be validated. It is longer than the time until a failed direct path is
@@ -124,6 +127,10 @@ impl PeerPaths {
         now: Time,
     ) -> bool {
         let Some(pair) = self.pair() else { return false };
+        // A LAN that is down may return.
+        let wanted = self.better.map_or(pair.remote, |better| better.address).ip();
+        self.lans.retain(|lan| lan.contains(&wanted) && !host.lans.contains(lan));
+        self.lans.extend(&host.lans);
         match self.own_end.handle_egress(&pair, egress, host, now) {
             Rerouting::Unchanged => return false,
             Rerouting::Continue(local) => self.set_own_end(local, now),
@@ -180,14 +187,11 @@ impl PeerPaths {
         }
     }
 
-    /// Returns how good an address of the peer is. Only trusted ones have kernel paths, and private ones need no uplink.
+    /// Returns how cheap an address of the peer is. Only trusted ones have kernel paths, and those in a LAN need no uplink.
     fn rank(&self, address: SocketAddr) -> (bool, bool) {
         let ip = address.ip().to_canonical();
-        let is_private = match ip {
-            IpAddr::V4(ip) => ip.is_private(),
-            IpAddr::V6(ip) => ip.is_unique_local(),
-        };
-        (self.config.trusted.iter().any(|subnet| subnet.contains(&ip)), is_private)
+        let is_in = |networks: &[IpNet]| networks.iter().any(|network| network.contains(&ip));
+        (is_in(&self.config.trusted), is_in(&self.lans))
     }
 
     /// Moves the direct path to this address of the peer whenever that works, unless it has a better one.
@@ -255,7 +259,7 @@ impl PeerPaths {
     }
 
     /// Starts the validation of a candidate path. It replaces the current one.
-    fn validate(&mut self, pair: Pair, origin: Origin, now: Time) {
+    pub(super) fn validate(&mut self, pair: Pair, origin: Origin, now: Time) {
         // The direct path needs longer to fail if its replies are late.
         let late = self.direct().filter(|it| it.is_alive()).map(|it| 2 * it.monitor.reply_time());
         let validation =
@@ -289,7 +293,15 @@ impl PeerPaths {
         let left =
             before.map(|it| it.remote).into_iter().chain(self.better.map(|better| better.address));
         let best = left.max_by_key(|it| self.rank(*it));
-        let best = best.filter(|it| self.rank(*it) > self.rank(pair.remote));
+        let has_lost = |address| {
+            origin == Origin::Contest && before.is_some_and(|before| before.remote == address)
+        };
+        let best = best.filter(|it| self.rank(*it) > self.rank(pair.remote) && !has_lost(*it));
+        if before.is_none_or(|before| before.remote.ip() != pair.remote.ip()) {
+            self.former = before.map(|before| before.remote).filter(|_| origin != Origin::Peer);
+            self.throughput = Throughput::default();
+            self.contest.handle_move(pair.remote, origin == Origin::Contest, now);
+        }
         let [pause, _] = RETURN_PAUSES;
         self.better = best.map(|address| BetterAddress { address, due: now + pause, pause });
         let is_remapped =

@@ -1,13 +1,17 @@
 //! What the data to a peer shows about its path.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
-use weft_forwarding::{KernelPath, Path, ProbeKind};
+use weft_forwarding::{KernelPath, Pair, Path, ProbeKind};
 use weft_gossip::Time;
 
 use super::PeerPaths;
+use crate::mesh::paths::contest::Move;
 use crate::mesh::paths::monitor::Load;
+use crate::mesh::paths::path::Origin;
 use crate::mesh::paths::{DatagramLimit, MonitoredPath, PathEvent, properties};
+use crate::output::Output;
 
 impl PeerPaths {
     /// Handles the peer's report of missing packets, which came with a reply to a probe. `sent` is the number of packets
@@ -17,6 +21,12 @@ impl PeerPaths {
         self.loss.handle_report(sent, missing, waited.unwrap_or_default(), now);
         let (new, lost) = self.delivery.news(sent, missing);
         self.batches.handle_report(new, lost, now);
+        if let Some(&MonitoredPath { path: Path::Direct(pair), .. }) = self.selected()
+            && let Some(sample) =
+                self.throughput.handle_report(new, lost, waited.unwrap_or_default(), now)
+        {
+            self.contest.handle_sample(pair.remote.ip(), sample, now);
+        }
         if self.delivery.handle_report(sent, missing)
             && let Some(MonitoredPath { path: Path::Relay(route), .. }) = self.selected()
         {
@@ -70,6 +80,48 @@ impl PeerPaths {
             }
         }
         true
+    }
+
+    /// Begins to compare the direct path with one of these addresses, if data flows and that is due. Returns the request
+    /// that makes the peer open its NAT.
+    pub(in crate::mesh::paths) fn challenge(
+        &mut self,
+        rivals: impl FnOnce() -> Vec<SocketAddr>,
+        now: Time,
+    ) -> Option<Output> {
+        /// The number of the last 32 probes whose loss is a reason for a contest.
+        const SUSPICIOUS: u32 = 4;
+        let direct =
+            self.live_address().filter(|_| !self.is_idle && self.trusted_address().is_none())?;
+        let quality = self.direct()?.monitor.quality();
+        if !self.contest.is_due(quality.lost() >= SUSPICIOUS, quality.shortest_rtt()?, now) {
+            return None;
+        }
+        let mut rivals = rivals();
+        rivals.extend(self.former);
+        rivals.retain(|rival| rival.ip() != direct.ip());
+        rivals.sort_unstable();
+        rivals.dedup_by_key(|rival| rival.ip());
+        self.contest.begin(&rivals, now).then_some(Output::Punch { link: self.link })
+    }
+
+    pub(super) fn poll_contest(&mut self, token: u32, now: Time) -> Option<(Path, ProbeKind)> {
+        self.contest.poll_timeout()?;
+        let Some((direct, pair)) =
+            self.direct().filter(|direct| direct.is_alive()).zip(self.pair())
+        else {
+            self.contest.cancel();
+            return None;
+        };
+        match self.contest.poll(token, pair.remote.ip(), direct.monitor.reply_time(), now)? {
+            Move::Probe(rival) => {
+                Some((Path::Direct(rival.map_or(pair, Pair::from)), ProbeKind::Normal))
+            }
+            Move::To(rival) => {
+                self.validate(rival.into(), Origin::Contest, now);
+                self.poll_probe(token, now)
+            }
+        }
     }
 
     /// Returns whether the direct path carries only datagrams that are sent one by one.
