@@ -80,6 +80,12 @@ pub struct Config {
     #[arg(long, help_heading = PATHS, value_name = "ADDRESS[:PORT],..", value_parser = value::own_address)]
     pub announce: Vec<(std::net::IpAddr, Option<u16>)>,
 
+    /// Interfaces and networks that must not carry packets to other nodes
+    ///
+    /// They are used only for a peer that nothing else leads to, with a warning.
+    #[arg(long, help_heading = PATHS, value_name = "NAME|CIDR,..", value_parser = value::avoid)]
+    pub avoid: Vec<weft_forwarding::Avoid>,
+
     /// TCP port, or ADDR:PORT, on which nodes without UDP can connect to this one, or off
     ///
     /// It speaks TLS and WebSocket. Port 443 passes most firewalls and proxies.
@@ -271,10 +277,10 @@ pub struct Config {
         .try_map(|text| text.parse::<SuitePolicy>()))]
     pub cipher: SuitePolicy,
 
-    /// Transport for data packets: udp, quic or auto
+    /// Transport for data packets: udp, quic, tcp or auto
     ///
     /// With quic, they travel inside the control connection, which is slower. With auto, this
-    /// happens only to peers that udp does not reach.
+    /// happens only to peers that udp does not reach. With tcp, they use UDP only if no node with --tcp-listen leads to their peer.
     #[arg(long, help_heading = PATHS, value_name = "TRANSPORT", default_value = "auto")]
     #[arg(value_parser = value::transport())]
     pub tunnel: Transport,

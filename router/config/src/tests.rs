@@ -102,6 +102,7 @@ fn every_setting_has_a_flag_a_variable_and_a_key() {
         ("uplink_rate", "\"2.5mbit\"", "2500 kbit/s"),
         ("offload", "\"off\"", "off"),
         ("announce", "[\"192.0.2.1\", \"[2001:db8::1]:7000\"]", "192.0.2.1,[2001:db8::1]:7000"),
+        ("avoid", "[\"tun0\", \"10.8.0.0/24\"]", "tun0,10.8.0.0/24"),
         ("copy_dscp", "\"on\"", "on"),
         ("isolate_networks", "true", "on"),
         ("cipher", "\"chacha20-poly1305\"", "chacha20-poly1305"),
@@ -317,7 +318,7 @@ fn invalid_values_are_rejected_with_a_hint() {
             "rot13",
             "invalid --cipher \"rot13\": must be auto, aes-256-gcm or chacha20-poly1305",
         ),
-        ("tunnel", "tcp", "invalid --tunnel \"tcp\": must be auto, udp or quic"),
+        ("tunnel", "sctp", "invalid --tunnel \"sctp\": must be auto, udp, quic or tcp"),
         ("workers", "0", "invalid --workers \"0\": must be auto or a number from 1 to 64"),
         ("workers", "65", "invalid --workers \"65\": must be auto or a number from 1 to 64"),
         (

@@ -15,7 +15,7 @@ use ipnet::IpNet;
 pub(super) use weft_api::networks::parse_network as network;
 use weft_api::redact::redact;
 use weft_crypto::{JoinToken, TokenError};
-use weft_forwarding::{Metered, Transport};
+use weft_forwarding::{Avoid, Metered, Transport};
 use weft_gossip::ipam::Init;
 use weft_input::{Interface, NamespaceName, Subdomain};
 
@@ -91,11 +91,13 @@ pub(super) fn transport() -> impl TypedValueParser<Value = Transport> {
             "quic",
             "QUIC datagrams inside the control connection, for networks that block everything else",
         ),
+        ("tcp", "TCP to the nodes with --tcp-listen, for networks that throttle UDP"),
     ];
     let names = names.map(|(name, help)| PossibleValue::new(name).help(help));
     PossibleValuesParser::new(names).map(|name| match name.as_str() {
         "udp" => Transport::Udp,
         "quic" => Transport::Quic,
+        "tcp" => Transport::Tcp,
         _ => Transport::Auto,
     })
 }
@@ -149,6 +151,20 @@ pub(super) fn own_address(text: &str) -> Result<(IpAddr, Option<u16>), &'static 
     } else {
         Ok((ip, port))
     }
+}
+
+/// Parses an interface, a network or an address that paths should not use.
+pub(super) fn avoid(text: &str) -> Result<Avoid, String> {
+    if let Ok(address) = text.parse::<IpAddr>() {
+        return Ok(Avoid::Network(address.into()));
+    }
+    if text.contains('/') {
+        return network(text).map(Avoid::Network);
+    }
+    let name = text
+        .parse::<Interface>()
+        .map_err(|why| format!("must be a network or an interface, whose name {why}"))?;
+    Ok(Avoid::Interface(name.into()))
 }
 
 /// Returns a parser of a switch. [`super::resolve`] turns its other words into these two.

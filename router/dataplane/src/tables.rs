@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use ipnet::IpNet;
 use weft_crypto::{Opener, PeerName, ReceiverIndex, Sealer};
-use weft_forwarding::{ETHERNET_LEN, Path, PeerGroups, RelayRoute, ShortId, data_plane_mac};
+use weft_forwarding::{
+    Avoided, ETHERNET_LEN, Path, PeerGroups, RelayRoute, ShortId, data_plane_mac,
+};
 use weft_layout::Mac;
 
 use crate::PeerTraffic;
@@ -63,7 +65,7 @@ pub struct PeerPath {
 }
 
 /// The treatment of packets to a peer on the underlay.
-#[derive(Clone, Copy, Default, Debug)]
+#[derive(Clone, Default, Debug)]
 pub struct Outer {
     /// The bits of a packet's byte with DSCP and ECN that its datagram gets on a direct path.
     pub copied_bits: u8,
@@ -71,6 +73,8 @@ pub struct Outer {
     pub uses_uplink: bool,
     /// Whether each datagram must be a message of its own.
     pub loses_batches: bool,
+    /// The paths on which its probes get no reply.
+    pub avoided: Avoided,
 }
 
 /// The maximum length of packets to a peer.

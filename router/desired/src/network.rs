@@ -33,6 +33,8 @@ pub struct HostNetwork {
     pub inside: BTreeSet<u32>,
     /// The names of the interfaces with an address.
     pub names: BTreeMap<u32, String>,
+    /// The index of the interface with each address.
+    pub interfaces: BTreeMap<IpAddr, u32>,
 }
 
 /// Returns whether an address means the same host everywhere.

@@ -54,6 +54,8 @@ pub struct Settings {
     pub plain_routes: bool,
     /// The addresses at which the operator says that others reach this node.
     pub announce: Vec<std::net::SocketAddr>,
+    /// The interfaces and networks that paths should not use.
+    pub avoid: Vec<weft_forwarding::Avoid>,
     /// The uplinks on which bytes cost money.
     pub metered: Metered,
     /// Whether the networks of containers are isolated unless they say otherwise.

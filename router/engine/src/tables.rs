@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use weft_crypto::PeerName;
-use weft_forwarding::{Path, PeerGroups, RelayRoute};
+use weft_forwarding::{Avoided, Path, PeerGroups, RelayRoute};
 use weft_gossip::ipam::RingRoute;
 use weft_layout::Mac;
 
@@ -56,6 +56,8 @@ pub struct PlannedLink {
     pub uses_uplink: bool,
     /// Whether the path carries only datagrams that are sent one by one.
     pub loses_batches: bool,
+    /// The paths on which the peer's probes get no reply.
+    pub avoided: Avoided,
 }
 
 impl Engine {
@@ -74,6 +76,7 @@ impl Engine {
                 outside_sources: link.outside_sources,
                 knows_ecn: link.settings.knows_uplinks,
                 uses_uplink: mesh.uses_uplink(name),
+                avoided: mesh.avoided(name),
                 loses_batches: mesh.paths().get(name).is_some_and(PeerPaths::loses_batches),
             };
             (name, planned)

@@ -117,6 +117,7 @@ fn engine_of(
         cipher: "chacha20-poly1305".to_owned(),
         tunnel: Transport::Auto,
         offload: String::new(),
+        avoid: Vec::new(),
         announce: Vec::new(),
         scheduling: String::new(),
         workers: 1,

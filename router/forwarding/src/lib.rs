@@ -2,6 +2,7 @@
 //!
 //! The engine makes these choices and the data plane follows them, so both need the types. The crate is pure.
 
+mod avoided;
 mod groups;
 mod kernel;
 mod pair;
@@ -11,6 +12,7 @@ mod stream;
 
 use std::sync::Arc;
 
+pub use avoided::{Avoid, Avoided};
 pub use groups::{GroupReports, PeerGroups};
 pub use kernel::{KernelPath, data_plane_mac, vxlan_port};
 pub use pair::{Local, Pair};
@@ -116,6 +118,8 @@ pub enum Transport {
     Udp,
     /// QUIC datagrams inside the control connection, for networks that block everything else.
     Quic,
+    /// Streams to listeners, for networks that throttle UDP.
+    Tcp,
 }
 
 /// The uplinks on which bytes cost money.

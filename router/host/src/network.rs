@@ -224,6 +224,7 @@ async fn survey(
     for (address, net) in addresses.iter().filter_map(|it| Some((it, network_of(it)?))) {
         let index = address.header.index;
         network.addresses.insert(net.addr());
+        network.interfaces.insert(net.addr(), index);
         if let std::collections::btree_map::Entry::Vacant(entry) = links.entry(index) {
             entry.insert(link_at(handle, index).await?);
         }

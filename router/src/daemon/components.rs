@@ -162,6 +162,10 @@ impl Components {
                     if is_inside(pair.remote, routing, engine)
                         || pair.local == Local::FreshPort
                             && engine.networks.captures(pair.remote.ip()) => {}
+                Output::Probe { peer, ref path, .. }
+                    if engine.mesh.avoids(peer, path, |to| {
+                        Some(routing.egress(to, engine.mesh.network())?.source)
+                    }) => {}
                 Output::Probe { peer, path, token, kind } => {
                     // A probe that could not be sent counts as lost.
                     let _ = dataplane.probe(peer, &path, token, kind);

@@ -56,6 +56,7 @@ pub(super) fn settings(
             .iter()
             .map(|(ip, port)| (*ip, port.unwrap_or(config.port)).into())
             .collect(),
+        avoid: config.avoid.clone(),
         metered: config.metered.clone(),
         isolate_networks: config.isolate_networks,
         copy_dscp: config.copy_dscp,

@@ -61,6 +61,7 @@ pub(super) fn build(
                 copied_bits,
                 uses_uplink: link.uses_uplink,
                 loses_batches: link.loses_batches,
+                avoided: link.avoided,
             };
             peers.push(PeerPath { name, sealer, path, size, traffic, outer });
         }

@@ -104,7 +104,7 @@ fn tunnel_option_forces_the_transport_of_its_own_node() {
     lab.await_ping(3, "a", &two);
     lab.await_ping(2, "a", &three);
 
-    let refused = lab.run(3, &["--tunnel", "tcp"]);
+    let refused = lab.run(3, &["--tunnel", "sctp"]);
     assert_eq!(refused.code, 2, "{}", refused.stderr);
-    assert!(refused.stderr.contains("must be auto, udp or quic"), "{}", refused.stderr);
+    assert!(refused.stderr.contains("must be auto, udp, quic or tcp"), "{}", refused.stderr);
 }

@@ -2,7 +2,8 @@
 
 use weft_lab::Nat;
 
-use crate::harness::Lab;
+use crate::harness::{Lab, PATIENCE, eventually};
+use crate::paths::{await_path, connection};
 
 #[test]
 fn transfer_completes_although_the_card_loses_batches() {
@@ -61,4 +62,45 @@ fn connect_privately(lab: &Lab) {
             &format!("ip link set private up; ip address add 172.31.0.{host}/24 dev private"),
         );
     }
+}
+
+#[test]
+fn avoided_interface_or_network_is_used_only_while_nothing_else_works() {
+    for avoided in ["private", "172.31.0.0/24"] {
+        let lab = Lab::up("avoid", 2);
+        connect_privately(&lab);
+        (1..=2).for_each(|host| _ = lab.shell(host, "ip -6 address flush dev eth0"));
+        lab.launch(1, &["--ipalloc-init", "founder", "--avoid", avoided]);
+        lab.launch(2, &["172.31.0.1"]);
+        let await_network =
+            |start| [(1, 2), (2, 1)].map(|(host, to)| lab.await_address(host, to, start));
+        await_network("10.99.0.");
+        let [address, _] = [1, 2].map(|host| lab.pod(host, "a"));
+        let _pings = crate::paths::pings(&lab, 2, "a", &address);
+        lab.ok(["cut", "1", "2"]);
+        lab.await_warning(1, "take a path that the setting avoid excludes");
+        lab.await_ping(2, "a", &address);
+        lab.ok(["heal"]);
+        await_network("10.99.0.");
+    }
+}
+
+#[test]
+fn node_with_tcp_only_uses_udp_until_there_is_a_listener() {
+    let lab = Lab::up("tcponly", 3);
+    lab.launch(1, &["--ipalloc-init", "founder"]);
+    lab.launch(2, &["h1", "--tunnel", "tcp"]);
+    let [address, _] = [1, 2].map(|host| lab.pod(host, "a"));
+    lab.await_ping(2, "a", &address);
+    lab.await_warning(2, "set tcp-listen on a node");
+    lab.launch(3, &["h1", "--tcp-listen", "443"]);
+    await_path(&lab, [1, 2], "relay");
+    for (host, to) in [(2, 1), (2, 3), (3, 2)] {
+        eventually("a path over TCP", PATIENCE, || {
+            let row = connection(&lab, host, to)?;
+            if row["transport"] == "tcp" { Ok(()) } else { Err(row.to_string()) }
+        });
+    }
+    lab.await_ping(2, "a", &address);
+    lab.await_status(2, "no problems", |status| status["problems"] == serde_json::json!([]));
 }

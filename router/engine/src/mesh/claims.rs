@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use tracing::info;
 use weft_crypto::PeerName;
+use weft_forwarding::Path;
 use weft_gossip::Time;
 
 use super::{Mesh, PeerPaths};
@@ -84,7 +85,10 @@ impl Mesh {
             return Some(true);
         }
         self.found_at(peer, claim.ip()).or_else(|| {
-            self.paths.get(peer).filter(|paths| paths.is_silent_at(claim, now))?;
+            // An avoided address gets no probes, so its silence says nothing.
+            let own = |ip| Some(self.network().dialable.iter().find(|lan| lan.contains(&ip))?.addr());
+            let is_probed = !self.avoids(peer, &Path::Direct(claim.into()), own);
+            self.paths.get(peer).filter(|paths| is_probed && paths.is_silent_at(claim, now))?;
             let peer = self.label(peer);
             info!(peer, %claim, "a member does not reply at its address in this LAN: policies ignore that address");
             Some(false)

@@ -233,6 +233,10 @@ fn detail(paths: &PeerPaths, transport: Transport, now: Time) -> Option<String> 
     let (direct, selected) = (paths.direct(), paths.selected());
     let is_chosen =
         transport == Transport::Quic && selected.is_some_and(|it| it.path == Path::Tunnel);
+    if paths.avoids_direct() {
+        let setting = if transport == Transport::Tcp { "tunnel" } else { "avoid" };
+        return Some(format!("the setting {setting} excludes the direct path over UDP"));
+    }
     if let Some(loss) = paths.heavy_loss().filter(|_| !is_chosen) {
         let choice = if paths.bypass() == Stage::Relayed { ": using a relay" } else { "" };
         return Some(format!("the direct path loses {loss} % of its probes{choice}"));

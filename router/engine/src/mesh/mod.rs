@@ -6,6 +6,7 @@
 //! | `neighbours`, `growth` | which nodes this one is connected to, and for what |
 //! | `paths` | the paths to each peer |
 //! | `uplink` | this node's addresses and uplinks |
+//! | `avoidance` | the paths that the operator has excluded |
 //! | `claims` | tests the addresses in this host's LANs that limited members announce |
 //! | `streams` | dials listeners on TCP while UDP is blocked |
 //! | `presence` | nodes that may be restarting |
@@ -16,6 +17,7 @@
 //! | `quarantine` | members that violate the protocol |
 //! | `connections`, `nodes`, `ping` | what operators see of all this |
 
+mod avoidance;
 mod claims;
 mod connections;
 mod growth;
@@ -338,6 +340,7 @@ impl Mesh {
         all.extend(Code::PacketsLost.each(self.loss_warnings(now)));
         all.extend(Code::PacketsLost.each(self.batch_warning()));
         all.extend(Code::Setting.each(self.announce_warning()));
+        all.extend(Code::Setting.each(self.avoidance_warning()));
         all.extend(Code::KernelPath.each(self.kernel_failures.iter().cloned()));
         all.extend(Code::SettingsDiffer.each(self.setting_warnings()));
         all.extend(Code::WrongSecret.each(self.wrong_secret_warning(now)));

@@ -136,7 +136,7 @@ impl Mesh {
         mut egress: impl FnMut(IpAddr, &HostNetwork) -> Option<Egress>,
         now: Time,
     ) {
-        self.paths.follow_routes(&mut egress, now);
+        self.paths.follow_routes(&mut egress, &self.avoided_by_name(), now);
         let is_metered = match &self.settings.metered {
             Metered::Never => false,
             Metered::Always => true,

@@ -104,6 +104,9 @@ impl<'p, 'a> Delivery<'p, 'a> {
     fn reply(&mut self, session: &Session, probe: Probe, path: &ReplyPath) {
         let (shared, tables) = (self.shared, self.tables);
         let Some(peer) = session.slot.and_then(|slot| tables.peer(slot)) else { return };
+        if matches!(path, ReplyPath::Same(path) if peer.outer.avoided.covers(path, |_| None)) {
+            return;
+        }
         let mut packet = probe.reply(session.rx.opener.used()).packet(Kind::ProbeReply);
         let sealed = peer.sealer.seal_upkeep(&mut packet).map_err(seal_error_reason);
         shared.upkeep.add_sent(PROBE_LEN + path.header_len());

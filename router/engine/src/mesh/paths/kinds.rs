@@ -72,7 +72,7 @@ pub(crate) fn properties(path: &Path) -> Properties {
 pub(super) fn rank(path: &Path, is_alive: bool, transport: Transport) -> u8 {
     match (path, is_alive, transport) {
         (Path::Tunnel, true, Transport::Quic) => 0,
-        (Path::Direct(_), true, Transport::Auto | Transport::Udp) => 1,
+        (Path::Direct(_), true, Transport::Auto | Transport::Udp | Transport::Tcp) => 1,
         (Path::Tunnel, true, _) => 2,
         (Path::Stream(_), true, _) => 3,
         (Path::Relay(_), ..) => 4,

@@ -53,7 +53,7 @@ pub(super) use peer_paths::bypass::Stage;
 pub(super) use quality::Quality;
 use relays::Relays;
 use weft_forwarding::{
-    KernelPath, Local, Pair, Path, ProbeKind, RelayRoute, Stream, StreamId, Transport,
+    Avoided, KernelPath, Local, Pair, Path, ProbeKind, RelayRoute, Stream, StreamId, Transport,
     datagram_len, relayed_within,
 };
 
@@ -353,9 +353,17 @@ impl Paths {
     pub(super) fn follow_routes(
         &mut self,
         egress: &mut dyn FnMut(IpAddr, &HostNetwork) -> Option<Egress>,
+        avoided: &Avoided,
         now: Time,
     ) {
         for (peer, paths) in &mut self.peers {
+            if paths.handle_avoided(
+                avoided,
+                |to| Some(egress(to, &self.underlay.host)?.source),
+                now,
+            ) {
+                self.unsettled.insert(*peer);
+            }
             if let Some(address) = paths.direct_address()
                 && paths.handle_egress(
                     egress(address.ip(), &self.underlay.host),
@@ -543,8 +551,16 @@ impl Paths {
             others.into_iter(),
             now,
         );
+        let resorts = BTreeSet::from_iter(
+            self.peers.iter().filter(|(_, paths)| paths.uses_avoided()).map(|(peer, _)| *peer),
+        );
         for (peer, paths) in &mut self.peers {
-            self.tables_changed |= paths.set_relay(self.relays.route_to(*peer), now);
+            // One avoided path is no better than another.
+            let route = self
+                .relays
+                .route_to(*peer)
+                .filter(|route| !(resorts.contains(peer) && resorts.contains(&route.first)));
+            self.tables_changed |= paths.set_relay(route, now);
             let punch = paths
                 .punch(|| self.underlay.addresses_of(node, us, *peer), false, now)
                 .map(PathEvent::Output);

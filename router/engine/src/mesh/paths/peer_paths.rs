@@ -22,6 +22,7 @@
 
 pub(super) mod bypass;
 mod moves;
+mod resort;
 mod streamed;
 mod traffic;
 
@@ -118,6 +119,7 @@ pub struct PeerPaths {
     throughput: Throughput,
     contest: Contest,
     bypass: Bypass,
+    resort: resort::Resort,
     events: Vec<PathEvent>,
 }
 
@@ -159,6 +161,7 @@ impl PeerPaths {
             throughput: Throughput::default(),
             contest: Contest::default(),
             bypass: Bypass::default(),
+            resort: resort::Resort::default(),
             events: Vec::new(),
         };
         let first = direct.or(link.stream.map(Path::Stream));
@@ -266,7 +269,9 @@ impl PeerPaths {
 
     /// Returns whether a route through relays is needed.
     pub(super) fn needs_relay(&self, now: Time) -> bool {
-        self.needs_discovery(now) || self.bypass.stage != Stage::Direct
+        self.needs_discovery(now)
+            || self.bypass.stage != Stage::Direct
+            || self.avoids_direct() && self.stream().is_none()
     }
 
     /// Sets whether relays would cost money although the direct path is free.
@@ -280,7 +285,7 @@ impl PeerPaths {
             && self.relay().is_none()
             && self.stream().is_none()
             && match self.config.transport {
-                Transport::Udp => false,
+                Transport::Udp | Transport::Tcp => false,
                 Transport::Quic => true,
                 Transport::Auto => self
                     .direct()
@@ -363,6 +368,7 @@ impl PeerPaths {
             .chain(self.own_end.poll_timeout())
             .chain(self.batches.poll_timeout())
             .chain(self.contest.poll_timeout())
+            .chain(self.resort.due)
             .chain(self.better.map(|better| better.due))
             .min()
     }
@@ -474,12 +480,15 @@ impl PeerPaths {
 
     /// Adds and removes paths after a change.
     fn update(&mut self, now: Time) {
+        self.update_resort(now);
         self.finish_validation(now);
         self.update_second_address(now);
         self.try_own_end(now);
         self.try_better_address(now);
         self.update_bypass(now);
-        let needs_relay = self.unrelayed().is_none() || self.bypass.stage == Stage::Trial;
+        let needs_relay = self.unrelayed().is_none()
+            || self.bypass.stage == Stage::Trial
+            || self.is_last_resort();
         self.paths.retain(|path| {
             !path.path.is_relayed() || needs_relay && path.monitor.dead_since().is_none()
         });

@@ -73,6 +73,7 @@ impl PeerPaths {
     /// Returns whether a path is passed over although it may work.
     pub(super) fn is_passed_over(&self, path: &MonitoredPath) -> bool {
         match self.bypass.stage {
+            _ if self.is_excluded(path) => true,
             Stage::Relayed => matches!(path.path, Path::Direct(_)),
             Stage::Direct | Stage::Trial => false,
         }

@@ -270,7 +270,8 @@ impl PeerPaths {
 
     /// Replaces the direct path by the candidate path if that is better. Ends a validation that has expired.
     pub(super) fn finish_validation(&mut self, now: Time) {
-        let direct_works = self.direct().is_some_and(MonitoredPath::is_alive);
+        let direct_works =
+            self.direct().is_some_and(MonitoredPath::is_alive) && !self.avoids_direct();
         let Some(Validation { until, origin }) =
             self.candidate.as_ref().and_then(|it| it.validation)
         else {

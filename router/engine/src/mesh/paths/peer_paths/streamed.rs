@@ -29,6 +29,7 @@ impl PeerPaths {
             .chain(self.tunnel())
             .filter_map(|it| it.monitor.alive_since())
             .min()
+            .filter(|_| !self.avoids_direct())
     }
 
     /// Returns whether UDP works without relays.
@@ -39,7 +40,7 @@ impl PeerPaths {
     /// Returns whether UDP does not work without relays, although it has had the time.
     pub(crate) fn lacks_udp(&self, now: Time) -> bool {
         let has_failed = |it: &MonitoredPath| it.monitor.is_unreliable(DIRECT_TIMEOUT, now);
-        !self.has_udp() && self.direct().is_none_or(has_failed)
+        self.avoids_direct() || !self.has_udp() && self.direct().is_none_or(has_failed)
     }
 
     /// Replaces the stream.
