@@ -82,3 +82,16 @@ fn quick_start_works_with_the_oldest_supported_nft() {
         nft --version | grep v0.9.8"#,
     );
 }
+
+#[test]
+fn host_keeps_its_names_when_systemd_resolved_demands_tls_and_forgets_weft() {
+    let machines = follow_after("true");
+    machines.sh(
+        1,
+        "weft expose --address-only
+        echo DNSOverTLS=yes >>/etc/systemd/resolved.conf
+        systemctl restart systemd-resolved
+        resolvectl revert weft",
+    );
+    machines.until(1, "timeout 3 resolvectl query host1.node.weft.internal");
+}

@@ -77,6 +77,8 @@ struct Shared {
     is_behind: watch::Sender<bool>,
     /// The reason why the server does not listen, if it should.
     failure: Mutex<Option<Diagnosis>>,
+    /// The reason why the host does not resolve the names of the mesh, if it should.
+    resolver_failure: Mutex<Option<Diagnosis>>,
     sandboxes: Sandboxes,
     exits: exits::Exits,
     queries: QueryCounts,
@@ -152,6 +154,7 @@ impl Dns {
             directory: ArcSwap::default(),
             is_behind: watch::Sender::new(true),
             failure: Mutex::default(),
+            resolver_failure: Mutex::default(),
             queries: QueryCounts::default(),
             applied: watch::Sender::default(),
         });
@@ -346,7 +349,11 @@ impl Dns {
 
     /// Returns warnings for the operator.
     pub(super) fn problems(&self) -> Vec<Problem> {
-        let failures = [lock(&self.shared.failure).clone(), self.shared.sandboxes.failure()];
+        let failures = [
+            lock(&self.shared.failure).clone(),
+            lock(&self.shared.resolver_failure).clone(),
+            self.shared.sandboxes.failure(),
+        ];
         failures.into_iter().flatten().map(|it| Code::DnsServer.with(it)).collect()
     }
 }

@@ -96,8 +96,13 @@ async fn run(shared: Arc<Shared>, mut wanted: watch::Receiver<Vec<IpAddr>>) {
         let failed = listening.is_err();
         *lock(&shared.failure) = listening.err();
         if !failed && routed != own {
-            resolved::route(shared.bridge.clone(), shared.domain.clone(), own.clone()).await;
+            // The watch reports a failure.
+            let _ = resolved::route(shared.clone(), own.clone()).await;
             routed.clone_from(&own);
+        }
+        *lock(&shared.resolver_failure) = None;
+        if !failed && !own.is_empty() {
+            tasks.spawn(resolved::watch(shared.clone(), own.clone()));
         }
         shared.applied.send_replace(own);
         let changed = if failed {
