@@ -9,6 +9,7 @@
 //! | `server` | the sockets, and the treatment of each query |
 //! | `clients` | who may ask, and how much |
 //! | `forward`, `upstream`, `watched` | names outside the mesh; the host's name servers; its files |
+//! | `hidden` | name servers of the host whose addresses are in the mesh |
 //! | `exits` | the queries of Pods that take an exit |
 //! | `sandboxes` | the queries that containers of Docker send to their resolver |
 //! | `resolved` | systemd-resolved, which sends the host's own queries here |
@@ -16,6 +17,7 @@
 mod clients;
 mod exits;
 mod forward;
+mod hidden;
 mod resolved;
 mod sandboxes;
 mod server;
@@ -126,6 +128,7 @@ pub(super) struct Dns {
     distant_read: (u64, Time),
     /// The generation of the members whose nicknames were read.
     members_read: u64,
+    host_servers: hidden::HostServers,
 }
 
 impl Dns {
@@ -141,7 +144,7 @@ impl Dns {
         opener: Result<Arc<Opener>, Diagnosis>,
     ) -> std::io::Result<Self> {
         let runtime = server::runtime()?;
-        let names = Mutex::new(Names::new(domain.clone(), ranges));
+        let names = Mutex::new(Names::new(domain.clone(), ranges.clone()));
         let shared = Arc::new(Shared {
             bridge,
             domain,
@@ -167,6 +170,7 @@ impl Dns {
             distant: BTreeMap::new(),
             distant_read: (0, Time::START),
             members_read: 0,
+            host_servers: hidden::HostServers::new(ranges),
             local: Vec::new(),
             next_local: 0,
         })
@@ -354,7 +358,19 @@ impl Dns {
             lock(&self.shared.resolver_failure).clone(),
             self.shared.sandboxes.failure(),
         ];
-        failures.into_iter().flatten().map(|it| Code::DnsServer.with(it)).collect()
+        let exists = |address| {
+            let directory = self.shared.directory.load();
+            let mut nodes = directory.nodes.values().chain(self.distant.values());
+            nodes.any(|node| node.addresses.contains(&address))
+                || self.state.cluster.all_pods().any(|pod| pod.addresses.contains(&address))
+        };
+        // Without an address, the host has no route into the mesh.
+        let hidden =
+            self.host_servers.warning(exists).filter(|_| !self.addresses.borrow().is_empty());
+        Code::DnsServer
+            .each(failures.into_iter().flatten())
+            .chain(Code::RouteConflict.each(hidden))
+            .collect()
     }
 }
 
