@@ -126,21 +126,22 @@ impl PeerPaths {
 
     /// Returns whether the direct path carries only datagrams that are sent one by one.
     pub(crate) fn loses_batches(&self) -> bool {
-        self.batches.are_lost
+        self.batches.are_lost && self.selected().is_some_and(has_batches)
     }
 
     pub(super) fn poll_batch_probe(&mut self, token: u32, now: Time) -> Option<(Path, ProbeKind)> {
         self.batches.poll_timeout()?;
-        let has_batches = |used: &&MonitoredPath| {
-            used.is_alive()
-                && used.path.batch_ends().is_some()
-                && used.datagram_limit() == DatagramLimit::UNLIMITED
-        };
-        let Some(used) = self.selected().filter(has_batches) else {
+        let Some(used) = self.selected().filter(|used| has_batches(used)) else {
             self.batches.cancel();
             return None;
         };
         let (path, reply_time) = (used.path.clone(), used.monitor.reply_time());
         Some((path, self.batches.poll_probe(token, self.config.max_datagram, reply_time, now)?))
     }
+}
+
+fn has_batches(used: &MonitoredPath) -> bool {
+    used.is_alive()
+        && used.path.batch_ends().is_some()
+        && used.datagram_limit() == DatagramLimit::UNLIMITED
 }
