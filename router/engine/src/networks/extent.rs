@@ -57,8 +57,12 @@ pub(super) fn guarded_parts(network: IpNet, host: &HostNetwork) -> Vec<IpNet> {
     let parts = Vec::from_iter(uplink_parts(network, host));
     let is_inside =
         |own: &IpNet| own.addr().is_ipv4() != network.addr().is_ipv4() || network.contains(own);
-    // With another uplink, the default route may lead elsewhere.
-    if !parts.is_empty() && host.uplink_networks.iter().all(is_inside) {
+    let has_lan = host
+        .interfaces
+        .iter()
+        .any(|(ip, index)| network.contains(ip) && !host.uplinks.contains(index));
+    // The default route does not lead to such a LAN, and with another uplink perhaps to no part at all.
+    if !has_lan && !parts.is_empty() && host.uplink_networks.iter().all(is_inside) {
         parts
     } else {
         vec![network]
