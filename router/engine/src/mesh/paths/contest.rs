@@ -109,7 +109,9 @@ impl Contest {
 
     /// Returns whether a contest should begin. `is_lossy` and `rtt` come from the regular probes of the direct path.
     pub(super) fn is_due(&mut self, is_lossy: bool, rtt: Duration, now: Time) -> bool {
-        let has_trouble = is_lossy || self.present.is_some_and(|sample| sample.strain.is_some());
+        // A few packets are not worth the probes.
+        let Some(sample) = self.present else { return false };
+        let has_trouble = is_lossy || sample.strain.is_some();
         if has_trouble && self.troubled.replace(now).is_none_or(|at| now.since(at) >= CALM) {
             self.pause = self.pause.min(PAUSES[0]);
         }

@@ -277,8 +277,12 @@ impl PeerPaths {
         else {
             return;
         };
-        let is_better =
-            |path: &MonitoredPath| path.is_alive() && (!direct_works || origin > Origin::Packet);
+        // A suspected candidate may be failing for the same reason as the direct path.
+        let is_better = |path: &MonitoredPath| {
+            path.is_alive()
+                && !path.monitor.is_hurried()
+                && (!direct_works || origin > Origin::Packet)
+        };
         let Some(mut candidate) = self.candidate.take_if(|path| until <= now || is_better(path))
         else {
             return;
