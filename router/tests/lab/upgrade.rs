@@ -120,7 +120,8 @@ fn data_directory_of_a_newer_release_is_explained_and_left_alone() {
 #[test]
 #[ignore = "run by scripts/test --long"]
 fn live_mesh_is_upgraded_from_each_release_and_rolled_back() {
-    for version in since("0.1.0") {
+    // Each release takes minutes to build, so the variable can leave out the older ones.
+    for version in since(std::env::var("WEFT_FIRST_RELEASE").as_deref().unwrap_or("0.1.0")) {
         println!("from {version}");
         upgrade_and_roll_back(&version);
     }
