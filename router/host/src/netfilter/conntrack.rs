@@ -183,6 +183,7 @@ impl Flow {
         let mut now = None;
         let _ = netlink.ask(&self.request(GET), |message| now = read(message));
         now.is_some_and(|it| it.status & ENDING != 0 && it.expires <= BLOCKING_TIME)
+            || self.replace(netlink, [&self.original, &self.reply], seconds)
     }
 
     /// Returns whether a packet has come back.

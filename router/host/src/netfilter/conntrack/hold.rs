@@ -34,25 +34,63 @@ impl Flow {
             Ending::Reverse => (&self.reply, &self.original, REVERSING_TIME),
             Ending::Delete | Ending::Drain | Ending::Block => return false,
         };
-        let status = (self.status | SEEN_REPLY | ASSURED | ENDING).to_be_bytes();
-        let mut hold = |tuple: &[u8], seconds: u32| {
-            let request = |kind, flags| {
-                Request::new(Subsystem::Conntrack, kind, ACK | flags, self.family(), 0)
-                    .nested(TUPLE_ORIG, tuple)
-            };
-            let creation = request(NEW, CREATE | EXCLUSIVE)
-                .nested(TUPLE_REPLY, tuple)
-                .attribute(TIMEOUT, &seconds.to_be_bytes())
-                .attribute(STATUS, &status);
-            (0..ATTEMPTS).any(|_| {
-                // This fails if no entry has the tuple.
-                let _ = netlink.ask(&request(DELETE, 0), |_| {});
-                netlink.ask(&creation, |_| {}).is_ok()
-            })
+        self.replace(netlink, [client, client], DRAINING_TIME)
+            && self.replace(netlink, [server, server], seconds)
+    }
+
+    /// Replaces the entries with these tuples of a UDP flow by one that ends after some seconds. Returns whether that has worked.
+    pub(super) fn replace(
+        &self,
+        netlink: &mut Netfilter,
+        tuples: [&[u8]; 2],
+        seconds: u32,
+    ) -> bool {
+        let request = |kind, flags, tuple| {
+            Request::new(Subsystem::Conntrack, kind, ACK | flags, self.family(), 0)
+                .nested(TUPLE_ORIG, tuple)
         };
+        let creation = request(NEW, CREATE | EXCLUSIVE, tuples[0])
+            .nested(TUPLE_REPLY, tuples[1])
+            .attribute(TIMEOUT, &seconds.to_be_bytes())
+            .attribute(STATUS, &(self.status | SEEN_REPLY | ASSURED | ENDING).to_be_bytes());
         matches!(self.payload, Payload::Port(Protocol::Udp, _))
             && self.zone.is_none()
-            && hold(client, DRAINING_TIME)
-            && hold(server, seconds)
+            && (0..ATTEMPTS).any(|_| {
+                for tuple in tuples {
+                    // This fails if no entry has the tuple.
+                    let _ = netlink.ask(&request(DELETE, 0, tuple), |_| {});
+                }
+                netlink.ask(&creation, |_| {}).is_ok()
+            })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_netio::netns::Netns;
+
+    use super::super::{AF_INET6, BLOCKING_TIME, Conntrack, udp_tuple};
+    use super::*;
+
+    /// Without an entry, a reply would open the denied flow from the other side.
+    #[test]
+    #[ignore = "needs root"]
+    fn flow_stays_blocked_if_a_packet_has_renewed_it_while_it_was_ended() {
+        const CONFIRMED: u32 = 8;
+        let test = || {
+            let [one, other] = ["fd00::1", "fd00::2"].map(|ip| ip.parse().unwrap());
+            let renewed = Request::new(Subsystem::Conntrack, NEW, CREATE | ACK, AF_INET6, 0)
+                .nested(TUPLE_ORIG, &udp_tuple(one, other))
+                .nested(TUPLE_REPLY, &udp_tuple(other, one))
+                .attribute(TIMEOUT, &120_u32.to_be_bytes())
+                .attribute(STATUS, &(CONFIRMED | ENDING).to_be_bytes());
+            let mut conntrack = Conntrack::default();
+            conntrack.netlink.ask(&renewed, |_| {}).unwrap();
+            conntrack.end(None, |_| Some(Ending::Block)).unwrap();
+            let is_blocked =
+                |flow: &Flow| flow.status & ENDING != 0 && flow.expires <= BLOCKING_TIME;
+            assert_eq!(conntrack.delete(None, is_blocked).unwrap(), 1);
+        };
+        Netns::unshared().unwrap().run(test).unwrap();
     }
 }
