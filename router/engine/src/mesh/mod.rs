@@ -359,6 +359,11 @@ impl Mesh {
         self.node.stats()
     }
 
+    /// Returns the nickname with which this node has started.
+    pub(crate) fn own_nickname(&self) -> &str {
+        &self.settings.nickname
+    }
+
     fn log_peer(&self, peer: PeerName, message: &str) {
         info!(peer = self.label(peer), "{message}");
     }

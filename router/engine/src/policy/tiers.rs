@@ -68,7 +68,10 @@ pub(super) fn member_hosts(mesh: &Mesh, own: &[IpAddr]) -> Arc<[Host]> {
         if name != us && borrowers.contains(&name) {
             claimed.append(&mut certain);
         }
-        let host = |addresses| Host::new(name.to_string(), &nickname, addresses);
+        // After a start, this node's own record counts only when it is on disk. The first rules can be earlier.
+        let nickname =
+            if name == us && nickname.is_empty() { mesh.own_nickname() } else { &nickname };
+        let host = |addresses| Host::new(name.to_string(), nickname, addresses);
         hosts.push(host(certain));
         hosts.extend((!claimed.is_empty()).then(|| host(claimed).claimed()));
     }

@@ -181,3 +181,10 @@ fn each_pod_change_causes_one_enforcement_order() {
     attach(&mut engine, request("c1"), at(0));
     assert_eq!(orders(&mut engine, &mut disk).len(), 0, "the Pod is already attached");
 }
+
+#[test]
+fn policies_know_the_name_of_the_own_host_before_its_record_is_saved() {
+    let engine = engine(1, Init::Founder, Restored::default());
+    assert_eq!(engine.mesh.node.nickname(engine.name()), None);
+    assert_eq!(engine.policy.cluster_for_preview(&engine.mesh).tiers.hosts[0].name, "h1");
+}
