@@ -14,6 +14,12 @@ impl Model {
                 let is_exit = self.orders.exit.iter().any(|exit| exit.via.contains(&host));
                 self.mesh.targets && self.orders.routes.contains_key(&host) && !is_exit
             }
+            // An exit outlasts the removal of its last node, and its Pods then have no way out.
+            "network-down" => self
+                .orders
+                .exit
+                .iter()
+                .any(|exit| !exit.via.iter().any(|node| self.members.contains(node))),
             _ => false,
         }
     }
