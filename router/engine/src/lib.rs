@@ -170,6 +170,8 @@ pub struct Engine {
     may_connect_ports: Option<bool>,
     /// Whether the kernel has the policies of an earlier daemon.
     inherits_policies: bool,
+    /// Whether Pods have outlasted their rules, and this daemon has not yet tried to restore them.
+    is_flushed: bool,
     /// The newest [`Output::Host`], which is held back until the first rules have a result, because a host with an
     /// address forwards packets into the mesh.
     held_host_state: Option<Output>,
@@ -234,6 +236,7 @@ impl Engine {
             host_problems: HostProblems::default(),
             may_connect_ports: None,
             inherits_policies: host.is_some_and(|it| it.has_policies),
+            is_flushed: host.is_some_and(|it| !it.has_policies && !it.is_new_bridge),
             held_host_state: None,
             service_problems: Vec::new(),
             tables_changed: true,

@@ -46,6 +46,7 @@ impl Engine {
             self.mesh.dial(now);
             let has_rules = self.inherits_policies || self.policy.has_result();
             self.outputs.extend(self.held_host_state.take_if(|_| has_rules));
+            self.tables_changed |= has_rules && std::mem::take(&mut self.is_flushed);
             while let Some(output) = self.poll_part() {
                 if let Output::Save { kind, what, .. } = &output {
                     self.saving.note_write(*kind, what);

@@ -66,7 +66,8 @@ impl Engine {
         let (mesh, routes, forwarding) =
             (&self.mesh, self.routes(), self.networks.forwarding().clone());
         // While Pods with revoked addresses are still connected, no packet may go to or come from a peer.
-        let is_open = !self.pods.has_pods_to_disconnect();
+        // Nor may one while nothing is tracked: its reply would open the flow in the wrong direction, past later policies.
+        let is_open = !self.pods.has_pods_to_disconnect() && !self.is_flushed;
         let links = mesh.links().filter(|_| is_open).map(|(name, link)| {
             let selected = mesh.paths().selected(name);
             let planned = PlannedLink {

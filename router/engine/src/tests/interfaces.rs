@@ -139,3 +139,24 @@ fn pod_with_a_label_of_an_earlier_release_stays_with_a_warning() {
     );
     assert_eq!(engine.policy.state().cluster.pods.len(), 3);
 }
+
+#[test]
+fn tunnels_wait_for_the_first_rules_only_after_a_flush() {
+    for (has_policies, is_new_bridge, links) in
+        [(false, false, 0), (true, false, 1), (false, true, 1)]
+    {
+        let host = Some(HostAtStart { has_policies, is_new_bridge, ..HostAtStart::default() });
+        let mut engine = founder(1, Restored { host, ..Restored::default() });
+        engine.mesh.handle_admitted(&link(1, 2, false, 5, 1), at(0));
+        drain_except(&mut engine, &mut BTreeMap::new(), at(0), |it| {
+            matches!(it, Output::Policy { .. })
+        });
+        engine.take_tables_changed();
+        assert_eq!(engine.table_plan().links.len(), links);
+
+        engine.policy.handle_event(enforced(engine.policy.last_order()));
+        engine.settle(at(0));
+        assert!(engine.take_tables_changed() || links == 1);
+        assert_eq!(engine.table_plan().links.len(), 1);
+    }
+}
