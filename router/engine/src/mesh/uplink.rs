@@ -48,7 +48,7 @@ impl Underlay {
         all.into_iter().map(|address| self.translated(address)).take(MAX_TRIED).collect()
     }
 
-    /// Returns the addresses of a peer that are compared with the one in use. Those that nobody uses may be on a spare uplink.
+    /// Returns the addresses of a peer that are compared with the one in use. An unused address may be on a spare uplink.
     pub(super) fn rivals_of(&self, node: &Node, peer: PeerName) -> Vec<SocketAddr> {
         let is_near = |address: &SocketAddr| {
             self.host.is_on_link(address.ip()) && !self.host.has_address(address.ip())

@@ -1,4 +1,4 @@
-//! How much of a network its gateway reaches.
+//! Determines how much of a network its gateway reaches.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! What the data to a peer shows about its path.
+//! Judges the path to a peer by the data that it carries.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
