@@ -41,7 +41,7 @@ fn invalid_configuration_is_reported_in_one_line() {
         (&["--secret-file", &missing], &[&missing]),
         (&["--config", &config], &["nicknam", "nickname", &config]),
         (&["bad;peer:6783"], &["bad;peer:6783"]),
-        (&["10.99.0.1:99999"], &["10.99.0.1:99999"]),
+        (&["203.0.113.1:99999"], &["203.0.113.1:99999"]),
         (&["--port", "0"], &["port"]),
         (&["--mtu", "12"], &["mtu", "12"]),
         (&["--bridge", "a-name-that-is-too-long"], &["bridge"]),

@@ -23,7 +23,7 @@ const CHANGES: u64 = 12;
 const INVENTED: u16 = 1500;
 
 fn address(host: u8) -> SocketAddr {
-    SocketAddr::from(([10, 99, 0, host], 6783))
+    SocketAddr::from(([203, 0, 113, host], 6783))
 }
 
 /// Returns the identity of an invented member.
@@ -183,12 +183,13 @@ fn strangers_that_occupy_handshakes_do_not_delay_a_new_node() {
     lab.launch(1, &["--ipalloc-init", "founder"]);
     // The strangers have enough hosts to take all slots.
     for n in 100..110 {
-        lab.exec(3, &["ip", "address", "add", &format!("10.99.0.{n}/24"), "dev", "eth0"]);
+        lab.exec(3, &["ip", "address", "add", &format!("203.0.113.{n}/32"), "dev", "eth0"]);
     }
     on_host(&lab, 3, async || {
         let mut tasks = tokio::task::JoinSet::new();
         for n in 0..100_u8 {
-            let endpoint = endpoint_at(&invented(n.into()), Ipv4Addr::new(10, 99, 0, 100 + n % 10));
+            let endpoint =
+                endpoint_at(&invented(n.into()), Ipv4Addr::new(203, 0, 113, 100 + n % 10));
             // Each connects again as soon as the daemon has lost patience.
             tasks.spawn(async move {
                 loop {

@@ -64,7 +64,7 @@ fn debian_plugins_work_after_weft_net() {
         fetch(&lab, 2, Some("client"), &format!("{address}:8080"))
     });
     // With portmap, another host reaches the Pod at its host's underlay address.
-    eventually("the mapped port", PATIENCE, || fetch(&lab, 2, None, "10.99.0.1:8081"));
+    eventually("the mapped port", PATIENCE, || fetch(&lab, 2, None, "203.0.113.1:8081"));
 
     lab.ok(["unpod", "1", "web"]);
     lab.assert_no_pods(1);

@@ -136,20 +136,21 @@ fn check_names_each_fault_with_a_command_that_repairs_it() {
     // The daemon has the old secret, and the peers too.
     let good = std::fs::read(&secret).expect("the lab has a secret");
     host.shell(&format!("weft secret new > {secret}"));
-    let problems = host.problems(&["--peer", "10.99.0.2"]);
+    let problems = host.problems(&["--peer", "203.0.113.2"]);
     let names: Vec<_> = problems.iter().map(|problem| &problem["name"]).collect();
     assert_eq!(names, ["secret", "peer"], "{problems:?}");
     // The path may have moved to IPv6 while the firewall dropped IPv4.
-    let cures = ["10.99.0.2", "'[fd99::2]'"].map(|peer| format!("scp {peer}:{secret} {secret}"));
+    let cures =
+        ["203.0.113.2", "'[3fff:99::2]'"].map(|peer| format!("scp {peer}:{secret} {secret}"));
     assert!(cures.iter().any(|cure| problems[0]["cure"] == cure.as_str()), "{problems:?}");
-    assert_eq!(problems[1]["cure"], format!("ls -l {secret}; ssh 10.99.0.2 ls -l {secret}"));
+    assert_eq!(problems[1]["cure"], format!("ls -l {secret}; ssh 203.0.113.2 ls -l {secret}"));
     std::fs::write(&secret, good).expect("the lab's directory can be written");
-    assert_eq!(host.problems(&["--peer", "10.99.0.2"]), [] as [Value; 0]);
+    assert_eq!(host.problems(&["--peer", "203.0.113.2"]), [] as [Value; 0]);
 
     host.lab.ok(["cut", "1", "2"]);
-    let problems = host.problems(&["--peer", "10.99.0.2"]);
+    let problems = host.problems(&["--peer", "203.0.113.2"]);
     assert!(problems.len() == 1 && problems[0]["name"] == "peer", "{problems:?}");
-    assert_eq!(problems[0]["cure"], "ssh 10.99.0.2 weft check");
+    assert_eq!(problems[0]["cure"], "ssh 203.0.113.2 weft check");
 }
 
 #[test]

@@ -103,22 +103,22 @@ fn connect_and_forget_change_the_targets() {
     let lab = Lab::up("targets", 2);
     lab.launch(1, &["--ipalloc-init", "founder"]);
     lab.launch(2, &[]);
-    lab.ok(["weft", "2", "connect", "10.99.0.1"]);
+    lab.ok(["weft", "2", "connect", "203.0.113.1"]);
     lab.await_mesh(PATIENCE);
     let status = lab.status(2).expect("the daemon answers");
     assert_eq!(status["router"]["targets"].as_array().map(Vec::len), Some(1), "{status}");
     // The IPv6 address belongs to the same peer, so there is no second connection.
-    lab.ok(["weft", "2", "connect", "--replace", "[fd99::1]"]);
+    lab.ok(["weft", "2", "connect", "--replace", "[3fff:99::1]"]);
     let status = lab.status(2).expect("the daemon answers");
     let targets = status["router"]["targets"].to_string();
-    assert!(targets.contains("fd99::1") && !targets.contains("10.99.0.1"), "{targets}");
+    assert!(targets.contains("3fff:99::1") && !targets.contains("203.0.113.1"), "{targets}");
     lab.await_mesh(PATIENCE);
-    lab.ok(["weft", "2", "forget", "[fd99::1]"]);
+    lab.ok(["weft", "2", "forget", "[3fff:99::1]"]);
     lab.await_status(2, "no targets", |status| status["router"]["targets"] == json!([]));
-    let refused = lab.weft(2, &["forget", "10.99.0.9"]);
+    let refused = lab.weft(2, &["forget", "203.0.113.9"]);
     assert_eq!(refused.code, 1, "{}", refused.stdout);
     assert!(
-        refused.stderr.contains("10.99.0.9:6783 is no target of this node"),
+        refused.stderr.contains("203.0.113.9:6783 is no target of this node"),
         "{}",
         refused.stderr
     );

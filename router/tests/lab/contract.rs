@@ -54,7 +54,7 @@ fn everything_that_a_release_offered_is_still_served() {
         None => assert!(!snapshots.is_empty(), "no contract.txt in router/tests/releases/*/"),
     }
 
-    let lab = Lab::up("contract", 3);
+    let lab = Lab::on_lan("contract", 3);
     let mut survey = Survey::new(&lab, snapshots.values().flatten().cloned().collect());
     chart::survey(&mut survey);
     steady::start(&mut survey);

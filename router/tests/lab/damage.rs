@@ -42,7 +42,7 @@ fn arguments(more: &[&'static str]) -> Vec<&'static str> {
 
 impl Damaged {
     fn new(name: &str) -> Self {
-        let lab = Lab::up(name, 2);
+        let lab = Lab::on_lan(name, 2);
         let off = "iptables -P FORWARD DROP; sysctl -w net.ipv4.ip_forward=0 net.bridge.bridge-nf-call-iptables=0 \
                    net.bridge.bridge-nf-call-ip6tables=0";
         shell(&lab, 1, off);
@@ -170,7 +170,7 @@ fn starting_daemon_repairs_what_was_damaged_while_none_ran() {
 
 #[test]
 fn daemon_backs_off_and_is_not_ready_if_a_repair_is_undone_again_and_again() {
-    let lab = Lab::single("fight", &[]);
+    let lab = Lab::on_lan("fight", 1).with_founder(&[]);
     eventually("a pause in the repairs", PATIENCE, || {
         shell(&lab, 1, "ip link set weft-tap down");
         let status = lab.status(1)?;

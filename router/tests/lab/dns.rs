@@ -126,7 +126,12 @@ fn names_follow_pods_nodes_and_operators() {
     let from = (2, "client");
     await_addresses(&lab, from, "db-0.shop.pod.weft.internal", &own);
     await_addresses(&lab, from, "main", &own);
-    await_addresses(&lab, from, "h1.node.weft.internal", &BTreeSet::from(["10.99.0.1".to_owned()]));
+    await_addresses(
+        &lab,
+        from,
+        "h1.node.weft.internal",
+        &BTreeSet::from(["203.0.113.1".to_owned()]),
+    );
     let address = own.first().expect("an address");
     let reverse = run(&lab, 2, "client", &["getent", "hosts", address]);
     assert!(reverse.stdout.contains("db-0.shop.pod.weft.internal"), "{reverse:?}");

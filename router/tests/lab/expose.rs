@@ -77,7 +77,7 @@ pub(crate) fn reaches_underlay(lab: &Lab, host: usize, pod: &str) -> (bool, bool
     let reach = |address: &str| {
         lab.podexec(host, pod, &["ping", "-n", "-c", "1", "-W", "1", address]).code == 0
     };
-    (reach("10.99.0.254"), reach("fd99::fe"))
+    (reach("203.0.113.254"), reach("3fff:99::fe"))
 }
 
 #[test]

@@ -80,11 +80,11 @@ fn secret_that_one_node_did_not_get_is_named() {
     // The node that is behind must not ask for the old secret to be added to the others.
     await_cause(&lab, 1, "if they have only the new one, remove the old one here");
     reload(&[1, 2], &new);
-    await_cause(&lab, 1, "hosts with a different secret cannot connect (10.99.0.3)");
+    await_cause(&lab, 1, "hosts with a different secret cannot connect (203.0.113.3)");
     await_cause(&lab, 3, "has a different secret: one of the two hosts lacks the current secret");
-    lab.ok(["weft", "1", "connect", "10.99.0.3"]);
+    lab.ok(["weft", "1", "connect", "203.0.113.3"]);
     await_cause(&lab, 3, "either they or this host lack the current secret");
-    for (host, peer) in [(1, "10.99.0.3"), (3, "10.99.0.1")] {
+    for (host, peer) in [(1, "203.0.113.3"), (3, "203.0.113.1")] {
         let advice = lab.weft(host, &["check", "--peer", peer]).stdout;
         assert!(advice.contains("missed the change"), "{advice}");
         assert!(!advice.contains("scp") && !advice.contains("copy"), "{advice}");
@@ -99,7 +99,7 @@ fn blocked_port_is_named() {
     lab.launch(1, &["--ipalloc-init", "founder"]);
     run(&lab, 1, "iptables -A INPUT -p udp --dport 6783 -j DROP");
     lab.launch(2, &["h1"]);
-    await_cause(&lab, 2, "no connection to 10.99.0.1:6783");
+    await_cause(&lab, 2, "no connection to 203.0.113.1:6783");
     await_cause(&lab, 2, "check the address and the firewalls");
     run(&lab, 1, "iptables -F INPUT");
     await_health(&lab, 2);

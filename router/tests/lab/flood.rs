@@ -19,7 +19,7 @@ const HANDSHAKES: usize = 1500;
 /// The number of clients that connect without knowing the secret.
 const OUTSIDERS: u8 = 80;
 
-const VICTIM: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 99, 0, 1), 6783);
+const VICTIM: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(203, 0, 113, 1), 6783);
 
 /// Returns the first packets of real handshakes, which it receives on a socket that never replies.
 async fn first_packets() -> Vec<Vec<u8>> {

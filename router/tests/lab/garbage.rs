@@ -77,7 +77,7 @@ fn garbage_datagrams_are_counted_and_dropped() {
     let before = lab.counter(1, "weft_dataplane_drops_total");
 
     let ping = lab.podspawn(1, "a", &["ping", "-n", "-i", "0.2", "-W", "1", &address]);
-    let sent = send_garbage(&lab, 3, SocketAddr::from(([10, 99, 0, 1], 6783)));
+    let sent = send_garbage(&lab, 3, SocketAddr::from(([203, 0, 113, 1], 6783)));
     assert!(sent > DATAGRAMS / 2, "only {sent} were sent");
     // Four of ten first bytes stand for data packets. Some datagrams are lost before they reach the daemon.
     lab.await_metric(1, "weft_dataplane_drops_total", before + f64::from(sent) / 10.0);

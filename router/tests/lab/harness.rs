@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, SystemTime};
 
 use serde_json::Value;
+use weft_lab::Underlay;
 use weft_lab::command::Done;
 use weft_lab::namespace::{feed, inside, run};
 pub(crate) use weft_lab::project::repository;
@@ -45,39 +46,60 @@ impl Deref for Lab {
 }
 
 impl Lab {
-    /// Creates the hosts 1 to `hosts`. `name` (a-z, 0-9) is part of the names of their namespaces.
+    /// Creates the hosts 1 to `hosts` on the Internet, unless a [`kernel_path`] needs a LAN. `name` (a-z, 0-9) is part of the
+    /// names of their namespaces.
     pub(crate) fn up(name: &str, hosts: usize) -> Self {
+        Self::on(kernel_path().map_or(Underlay::Internet, |_| Underlay::Lan), name, hosts)
+    }
+
+    /// Creates hosts that are neighbours in a private network.
+    pub(crate) fn on_lan(name: &str, hosts: usize) -> Self {
+        Self::on(Underlay::Lan, name, hosts)
+    }
+
+    pub(crate) fn on(underlay: Underlay, name: &str, hosts: usize) -> Self {
         require_root();
         static REAPED: OnceLock<()> = OnceLock::new();
         REAPED.get_or_init(weft_lab::Lab::reap);
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let (own, number) = (std::process::id(), NUMBER.fetch_add(1, Ordering::Relaxed));
         let lab = weft_lab::Lab::new(&format!("{name}{own}x{number}"), binaries()).expect("a tag");
-        lab.up(hosts, Some(own)).expect("the lab is created");
+        lab.up(hosts, underlay, Some(own)).expect("the lab is created");
         Self { lab, hosts }
     }
 
     /// Creates a host with a daemon that creates an address ring.
     pub(crate) fn single(name: &str, arguments: &[&str]) -> Self {
-        let lab = Self::up(name, 1);
-        lab.launch(1, &[&["--ipalloc-init", "founder"], arguments].concat());
-        lab
+        Self::up(name, 1).with_founder(arguments)
     }
 
     /// Creates a mesh of two nodes. Both daemons get these arguments.
     pub(crate) fn pair(name: &str, arguments: &[&str]) -> Self {
-        let lab = Self::up(name, 2);
-        lab.launch(1, &[&["--ipalloc-init", "founder"], arguments].concat());
+        Self::up(name, 2).with_pair(arguments)
+    }
+
+    /// Creates three hosts with a daemon each, and waits for a full mesh.
+    pub(crate) fn mesh(name: &str) -> Self {
+        Self::up(name, 3).with_mesh()
+    }
+
+    /// Starts the daemon of [`Self::single`].
+    pub(crate) fn with_founder(self, arguments: &[&str]) -> Self {
+        self.launch(1, &[&["--ipalloc-init", "founder"], arguments].concat());
+        self
+    }
+
+    /// Starts the daemons of [`Self::pair`].
+    pub(crate) fn with_pair(self, arguments: &[&str]) -> Self {
+        let lab = self.with_founder(arguments);
         lab.launch(2, &[&["h1"], arguments].concat());
         lab.await_mesh(PATIENCE);
         lab
     }
 
-    /// Creates three hosts with a daemon each, and waits for a full mesh. Each daemon is given one of the others as
-    /// its target.
-    pub(crate) fn mesh(name: &str) -> Self {
-        let lab = Self::up(name, 3);
-        lab.launch(1, &["h3", "--ipalloc-init", "founder"]);
+    /// Starts the daemons of [`Self::mesh`]. Each is given one of the others as its target.
+    pub(crate) fn with_mesh(self) -> Self {
+        let lab = self.with_founder(&["h3"]);
         lab.launch(2, &["h1"]);
         lab.launch(3, &["h2"]);
         lab.await_mesh(PATIENCE);

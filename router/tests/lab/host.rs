@@ -69,7 +69,7 @@ fn route_that_overlaps_the_range_is_refused_at_first_and_shown_later() {
     route("add");
     for (peers, advice) in [
         (&[][..], "set another range with --ipalloc-range"),
-        (&["10.99.0.9"][..], "change the range on all nodes"),
+        (&["203.0.113.9"][..], "change the range on all nodes"),
     ] {
         let refused = lab.run(1, peers);
         assert_eq!(refused.code, 1);
@@ -146,7 +146,7 @@ fn address_of_a_forgotten_container_is_found_and_released() {
 
 #[test]
 fn forwarding_is_put_back_and_router_advertisements_keep_their_route() {
-    let lab = Lab::up("forward", 2);
+    let lab = Lab::on_lan("forward", 2);
     // The second host plays the router. Its advertisement gives a default route for half an hour.
     let message = r"\206\0\0\0\100\0\7\10\0\0\0\0\0\0\0\0";
     let advertise = format!(

@@ -159,7 +159,7 @@ pub(crate) fn two_nodes_and_an_outsider(tag: &str) -> (Lab, String) {
 fn member_that_violates_the_protocol_is_quarantined() {
     let (lab, two) = two_nodes_and_an_outsider("nonsense");
     let (secret, identity) = (secret(&lab), Identity::from_seed([77; 32]));
-    let to = SocketAddr::from(([10, 99, 0, 1], 6783));
+    let to = SocketAddr::from(([203, 0, 113, 1], 6783));
     let member = identity.name().to_string();
     let pings = pings(&lab, 1, "a", &two);
     on_host(&lab, 3, async || {
@@ -204,7 +204,7 @@ fn member_that_violates_the_protocol_is_quarantined() {
     assert_eq!(lab.metric(2, "weft_peers_quarantined"), Some(0.0));
 
     // A member that breaks the framing loses its connection. After several attempts, it is no longer admitted.
-    let to = SocketAddr::from(([10, 99, 0, 2], 6783));
+    let to = SocketAddr::from(([203, 0, 113, 2], 6783));
     on_host(&lab, 3, async || {
         let endpoint = endpoint(&identity);
         let mut refused = false;
@@ -238,7 +238,7 @@ fn member_that_violates_the_protocol_is_quarantined() {
 #[test]
 fn peer_with_an_incompatible_version_is_named() {
     let lab = Lab::up("version", 2);
-    lab.launch(1, &["--ipalloc-init", "founder", "10.99.0.2"]);
+    lab.launch(1, &["--ipalloc-init", "founder", "203.0.113.2"]);
     on_host(&lab, 2, async || {
         let mut tls = weft_crypto::server_config(&Identity::from_seed([5; 32])).expect("valid");
         tls.alpn_protocols = vec![b"weft/1".to_vec()];

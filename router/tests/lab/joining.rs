@@ -17,7 +17,7 @@ fn script(lab: &Lab, host: usize, line: &str) -> String {
 
 #[test]
 fn join_line_with_flags_runs_a_daemon_whose_arguments_lack_the_token() {
-    let lab = Lab::up("joinline", 4);
+    let lab = Lab::on_lan("joinline", 4);
     lab.launch(1, &["--ipalloc-init", "founder"]);
     let new = |address| lab.ok(["weft", "1", "token", "new", "--address", address]);
     let file = lab.dir().join("token").display().to_string();
@@ -43,7 +43,7 @@ fn join_line_with_flags_runs_a_daemon_whose_arguments_lack_the_token() {
 
 #[test]
 fn token_has_the_only_address_of_a_host_without_a_default_route() {
-    let lab = Lab::single("noroute", &[]);
+    let lab = Lab::on_lan("noroute", 1).with_founder(&[]);
     lab.ok(["weft", "1", "expose"]);
     let shell = |script| lab.ok(["exec", "1", "sh", "-euc", script]);
     shell(
@@ -66,7 +66,7 @@ fn token_has_the_only_address_of_a_host_without_a_default_route() {
 
 #[test]
 fn token_is_refused_for_an_address_that_is_none() {
-    let lab = Lab::single("badaddress", &[]);
+    let lab = Lab::on_lan("badaddress", 1).with_founder(&[]);
     for address in ["", "h1;echo hi", "$(true)", "https://h1", "h1:99999", "h1,h2"] {
         let refused = lab.weft(1, &["token", "new", "--address", address]);
         assert_eq!((refused.code, refused.stdout.as_str()), (2, ""), "{address}");

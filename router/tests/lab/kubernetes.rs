@@ -6,7 +6,6 @@
 mod declared;
 
 use serde_json::{Value, json};
-use weft_lab::address;
 use weft_lab::apiserver::ApiServer;
 
 use crate::harness::{Lab, PATIENCE, Promise, eventually};
@@ -30,7 +29,7 @@ const STEPS: [(&str, Step); 6] = [
 #[test]
 #[ignore = "needs an API server"]
 fn daemons_follow_a_real_api_server() {
-    let mut cluster = Cluster::start(Lab::up("kube", 2));
+    let mut cluster = Cluster::start(Lab::on_lan("kube", 2));
     for (name, step) in STEPS {
         println!("step: {name}");
         step(&mut cluster);
@@ -123,7 +122,7 @@ fn tiers(cluster: &mut Cluster) {
     cluster.kubectl(&["apply", "-f", &file.display().to_string()]);
     cluster.lab.await_warning(2, "ClusterNetworkPolicies may not be in force for the Pods of");
     for host in 1..=2 {
-        let (node, to) = (format!("n{host}"), address(host));
+        let (node, to) = (format!("n{host}"), cluster.lab.address(host));
         cluster.lab.await_ping(2, "client", &to);
         cluster.kubectl(&["label", "node", &node, "role=vault"]);
         eventually("the new label", PATIENCE, || {
@@ -135,7 +134,7 @@ fn tiers(cluster: &mut Cluster) {
         cluster.lab.assert_ping_denied(2, (2, "client"), &to);
     }
     cluster.kubectl(&["delete", "crd", name]);
-    cluster.lab.await_ping(2, "client", &address(2));
+    cluster.lab.await_ping(2, "client", &cluster.lab.address(2));
     cluster.lab.ok(["kill", "1"]);
     cluster.launch(1);
     cluster.lab.await_status(2, "no warning", |status| status["warnings"] == json!([]));
@@ -210,7 +209,7 @@ impl Cluster {
     pub(crate) fn start(lab: Lab) -> Self {
         let dir = lab.dir().join("kube");
         std::fs::create_dir_all(&dir).expect("the lab's directory can be written");
-        let server = ApiServer::start(dir, Some(lab.namespace(1)), &address(1));
+        let server = ApiServer::start(dir, Some(lab.namespace(1)), &lab.address(1));
         Self { server, lab }
     }
 
@@ -248,7 +247,7 @@ impl Cluster {
 
     /// Creates a Node as a kubelet would.
     fn node(&self, host: usize) {
-        self.node_at(host, &[&address(host)]);
+        self.node_at(host, &[&self.lab.address(host)]);
     }
 
     pub(crate) fn node_at(&self, host: usize, addresses: &[&str]) {

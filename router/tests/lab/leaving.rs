@@ -51,7 +51,7 @@ fn retired_host_is_neither_a_node_nor_a_target() {
 
     // The host is a target again when it returns.
     lab.launch(1, &[]);
-    lab.await_status(2, "the target", |it| it["router"]["targets"] == json!(["10.99.0.1:6783"]));
+    lab.await_status(2, "the target", |it| it["router"]["targets"] == json!(["203.0.113.1:6783"]));
 }
 
 #[test]

@@ -56,7 +56,7 @@ impl Machines {
         );
         let installed = Command::new(scripts.join("debian")).arg(&debian).arg(release).status();
         assert!(installed.is_ok_and(|status| status.success()), "Debian cannot be installed");
-        let lab = Lab::up("docs", nats.len());
+        let lab = Lab::on_lan("docs", nats.len());
         for (host, nat) in (1..).zip(nats).filter(|(_, nat)| **nat != Nat::None) {
             lab.nat(host, *nat).expect("a NAT");
         }

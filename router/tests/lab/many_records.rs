@@ -90,7 +90,7 @@ fn records(fakes: &[Identity], daemon: PeerName, secret: &MeshSecret) -> Vec<Rec
         peers.extend((at == 0).then_some(daemon));
         let link = |peer| LinkView {
             peer,
-            address: ([10, 99, 0, 2], 9).into(),
+            address: ([203, 0, 113, 2], 9).into(),
             outbound: true,
             state: LinkState::Direct(0),
         };
@@ -147,7 +147,7 @@ fn daemon_enforces_policies_about_the_pods_of_many_nodes() {
     let fakes: Vec<Identity> = (0..count).map(invented).collect();
     let records = records(&fakes, daemon, &secret(&lab));
     on_host(&lab, 2, async || {
-        let (endpoint, to) = (endpoint(&fakes[0]), SocketAddr::from(([10, 99, 0, 1], 6783)));
+        let (endpoint, to) = (endpoint(&fakes[0]), SocketAddr::from(([203, 0, 113, 1], 6783)));
         let mut caller =
             Caller::admitted(&endpoint, to, &fakes[0], &secret(&lab)).await.expect("a member");
         let _gossip = caller.take_gossip();

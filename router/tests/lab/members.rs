@@ -50,7 +50,7 @@ impl Locked {
 
     /// Creates a join token on a host.
     pub(crate) fn token_on(&self, host: usize, options: &[&str]) -> String {
-        let address = weft_lab::address(host);
+        let address = self.lab.address(host);
         let new = [&["token", "new", "--address", &address], options].concat();
         let line = self.signed_on(host, &new, "");
         line.split_whitespace().last().expect("the output is a command").to_owned()

@@ -9,7 +9,7 @@ use crate::waits::await_text;
 #[test]
 fn misplaced_secrets_and_tokens_are_never_printed() {
     let lab = Lab::single("misplaced", &["--log-level", "debug"]);
-    let line = lab.ok(["weft", "1", "token", "new", "--address", "10.99.0.1"]);
+    let line = lab.ok(["weft", "1", "token", "new", "--address", "203.0.113.1"]);
     let token = line.split_whitespace().last().expect("there is a token").to_owned();
     let file = lab.dir().join("wrong.toml").display().to_string();
     let mut leaks = Vec::new();

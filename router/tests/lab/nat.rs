@@ -51,10 +51,11 @@ fn each_pair_of_nats_gets_the_documented_path() {
     let status = lab.status(6).expect("the daemon answers");
     let seen = status["router"]["observed_addresses"].as_array().expect("a list").clone();
     assert!(
-        seen.iter().any(|row| row["address"].as_str().is_some_and(|a| a.starts_with("10.99.0.6:"))),
+        seen.iter()
+            .any(|row| row["address"].as_str().is_some_and(|a| a.starts_with("203.0.113.6:"))),
         "{seen:?}"
     );
-    assert!(lab.weft(6, &["status"]).stdout.contains("seen at 10.99.0.6:"));
+    assert!(lab.weft(6, &["status"]).stdout.contains("seen at 203.0.113.6:"));
 }
 
 #[test]
@@ -71,7 +72,7 @@ fn sessions_survive_a_change_of_the_public_address() {
     let three = lab.pod(3, "a");
     lab.await_ping(2, "a", &three);
     let pings = pings(&lab, 2, "a", &three);
-    for expected in ["10.99.0.102", "10.99.0.2"] {
+    for expected in ["203.0.113.102", "203.0.113.2"] {
         assert_eq!(lab.ok(["renumber", "2"]), expected);
         for host in [1, 3] {
             eventually(&format!("h2 at {expected}, as h{host} sees it"), 2 * PATIENCE, || {

@@ -56,7 +56,7 @@ fn late_packet_does_not_leave_the_host_with_the_address_of_a_pod() {
     let count =
         "chain in { type filter hook prerouting priority -400; ip saddr 10.32.0.0/12 counter; }";
     lab.shell(2, &format!("nft 'table ip wire {{ {count}; }}'"));
-    let (client, _server) = connect(&lab.pod_namespace(1, "a"), &lab.namespace(2), "10.99.0.2");
+    let (client, _server) = connect(&lab.pod_namespace(1, "a"), &lab.namespace(2), "203.0.113.2");
     lab.shell(1, "conntrack -D -p tcp --dport 80");
     drop(client);
     let dropped = || lab.shell(1, "nft list chain inet weft_nat untranslated | grep exempt");
@@ -76,7 +76,7 @@ fn host_with_a_strict_rp_filter_reaches_remote_pods_from_any_of_its_addresses() 
     lab.weft_ok(1, &["expose"], "");
     lab.shell(1, "sysctl -w net.ipv4.conf.all.rp_filter=1");
     await_success("a reply", || {
-        lab.exec(1, &["ping", "-n", "-c1", "-W1", "-I", "10.99.0.1", &pod])
+        lab.exec(1, &["ping", "-n", "-c1", "-W1", "-I", "203.0.113.1", &pod])
     });
 }
 
@@ -151,7 +151,7 @@ fn nodes_without_ipv6_join_with_a_token_and_use_a_relay() {
     let _first = launch_without_ipv6(&lab, 1, &["--ipalloc-init", "founder"]);
     lab.await_status(1, "a ready node", |status| status["ready"] == true);
     let _others = [2, 3].map(|host| {
-        let printed = lab.weft_ok(1, &["token", "new", "--address", "10.99.0.1"], "");
+        let printed = lab.weft_ok(1, &["token", "new", "--address", "203.0.113.1"], "");
         let daemon = launch_without_ipv6(
             &lab,
             host,

@@ -80,7 +80,7 @@ struct Site {
 
 impl Site {
     fn up(name: &str, arguments: &[&str]) -> Self {
-        let lab = Lab::up(name, 3);
+        let lab = Lab::on_lan(name, 3);
         lab.launch(1, &[&["--ipalloc-init", "founder"], &DUAL_STACK[..], arguments].concat());
         lab.launch(2, &[&["h1"], &DUAL_STACK[..]].concat());
         lab.ok(["ready", "1", "2"]);

@@ -100,7 +100,7 @@ fn closed_way_to_other_networks_does_not_stop_a_trace_between_pods() {
     let (b, c) = (lab.pod(1, "b"), lab.pod(1, "c"));
     await_codes(&lab, 1, &["outside-blocked"]);
     lab.weft_ok(1, &["trace", &b, &c, "80"], "");
-    assert_eq!(lab.weft(1, &["trace", &b, "10.99.0.254", "80"]).code, 1);
+    assert_eq!(lab.weft(1, &["trace", &b, "203.0.113.254", "80"]).code, 1);
 }
 
 #[test]

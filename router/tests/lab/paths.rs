@@ -57,10 +57,10 @@ pub(crate) fn assert_answered(mut pings: Background) {
 #[should_panic(expected = "further pings were answered")]
 fn replies_from_before_an_outage_do_not_count() {
     let lab = Lab::up("earlier", 1);
-    let target = weft_lab::address(1);
+    let target = lab.address(1);
     let line = ["-n", "-DO", "-i", "0.01", "-w", "60", &target];
     let pings = Background::start(weft_lab::namespace::inside(&lab.switch(), "ping").args(line));
-    lab.shell(1, "ping -n -c 40 -i 0.01 10.99.0.254; sysctl -w net.ipv4.icmp_echo_ignore_all=1");
+    lab.shell(1, "ping -n -c 40 -i 0.01 203.0.113.254; sysctl -w net.ipv4.icmp_echo_ignore_all=1");
     assert_answered(pings);
 }
 
@@ -164,7 +164,7 @@ fn packets_pass_several_relays_that_cannot_read_them() {
 
 #[test]
 fn connection_survives_a_new_address_of_the_dialled_host() {
-    let lab = Lab::up("readdress", 2);
+    let lab = Lab::on_lan("readdress", 2);
     lab.launch(2, &["--ipalloc-init", "founder"]);
     lab.launch(1, &["h2"]);
     lab.await_mesh(PATIENCE);

@@ -7,11 +7,11 @@ use crate::paths::await_path;
 fn ping_measures_the_path_to_nodes_and_pods() {
     let lab = Lab::pair("ping", &[]);
     let ping = |target: &str| lab.weft(1, &["ping", target]);
-    for target in ["h2", "10.99.0.2"] {
+    for target in ["h2", "203.0.113.2"] {
         let direct = ping(target);
         assert_eq!(direct.code, 0, "{}", direct.stderr);
         let lines: Vec<_> = direct.stdout.lines().collect();
-        assert!(lines[0].ends_with("(h2): UDP, directly to 10.99.0.2:6783"), "{lines:?}");
+        assert!(lines[0].ends_with("(h2): UDP, directly to 203.0.113.2:6783"), "{lines:?}");
         assert!(lines[1].starts_with("control ") && lines[1].ends_with(" ms"), "{lines:?}");
         assert!(lines[2].starts_with("tunnel ") && lines[2].ends_with(" ms"), "{lines:?}");
         assert_eq!(lines.len(), 3);
@@ -40,7 +40,7 @@ fn ping_measures_the_path_to_nodes_and_pods() {
     let silent = ping("default/a");
     assert!(silent.code == 1 && silent.stderr.contains("weft policy explain"), "{silent:?}");
 
-    for target in ["h3", "default/b", "10.99.0.3"] {
+    for target in ["h3", "default/b", "203.0.113.3"] {
         let unknown = ping(target);
         assert_eq!(unknown.code, 1);
         assert!(unknown.stderr.contains(&format!("unknown node or Pod \"{target}\"")));

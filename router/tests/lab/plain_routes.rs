@@ -22,7 +22,7 @@ pub(crate) fn run(lab: &Lab, host: usize, command: &str) -> String {
 
 #[test]
 fn pods_talk_over_plain_routes_within_a_subnet() {
-    let lab = Lab::pair("plain", &[&TRUST[..], &DUAL_STACK].concat());
+    let lab = Lab::on_lan("plain", 2).with_pair(&[&TRUST[..], &DUAL_STACK].concat());
     lab.pod(1, "a");
     let addresses = lab.attach(2, "b", &[]);
     await_transport(&lab, "route");
@@ -59,12 +59,16 @@ fn pods_talk_over_plain_routes_within_a_subnet() {
 
 #[test]
 fn network_that_drops_pod_addresses_interrupts_neither_pings_nor_tcp() {
-    survive_outage(&Lab::pair("plaincut", &TRUST), &["--routes"], ["route", "vxlan"]);
+    survive_outage(
+        &Lab::on_lan("plaincut", 2).with_pair(&TRUST),
+        &["--routes"],
+        ["route", "vxlan"],
+    );
 }
 
 #[test]
 fn cut_link_interrupts_neither_pings_nor_tcp() {
-    let lab = Lab::up("plainlink", 3);
+    let lab = Lab::on_lan("plainlink", 3);
     lab.launch(1, &[&["--ipalloc-init", "founder"][..], &TRUST].concat());
     for host in [2, 3] {
         lab.launch(host, &[&["h1"][..], &TRUST].concat());
@@ -76,7 +80,7 @@ fn cut_link_interrupts_neither_pings_nor_tcp() {
 
 #[test]
 fn plain_routes_return_after_changes_of_the_hosts() {
-    let lab = Lab::pair("plainchange", &TRUST);
+    let lab = Lab::on_lan("plainchange", 2).with_pair(&TRUST);
     lab.pod(1, "a");
     let two = lab.pod(2, "a");
     let await_routed_pings = |after: &str| {
@@ -113,7 +117,7 @@ fn plain_routes_return_after_changes_of_the_hosts() {
 
 #[test]
 fn removal_of_the_package_removes_what_a_killed_daemon_left_despite_invalid_settings() {
-    let lab = Lab::pair("plainpurge", &TRUST);
+    let lab = Lab::on_lan("plainpurge", 2).with_pair(&TRUST);
     await_transport(&lab, "route");
     lab.ok(["kill", "1", "-9"]);
     let left = || run(&lab, 1, "ip -brief link") + &run(&lab, 1, "nft list tables");
@@ -144,7 +148,7 @@ fn send(namespace: &str, from: Ipv4Addr, to: Ipv4Addr) {
 
 #[test]
 fn forged_routed_packets_do_not_arrive() {
-    let lab = Lab::up("plainforge", 3);
+    let lab = Lab::on_lan("plainforge", 3);
     lab.launch(1, &[&["--ipalloc-init", "founder"][..], &TRUST].concat());
     lab.launch(2, &[&["h1"][..], &TRUST].concat());
     let address = |host, name| lab.pod(host, name).parse::<Ipv4Addr>().expect("an address");

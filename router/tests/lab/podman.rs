@@ -42,10 +42,10 @@ fn podman_containers_on_two_hosts_reach_each_other() {
     let get = ["podman", "2", "exec", "client", "busybox", "wget", "-q", "-O", "-", "http://web/"];
     await_text("a page from a container", || lab.lab(get).stdout);
     // Debian's portmap plugin runs after `weft-net`.
-    let published = "curl -sS --max-time 2 http://10.99.0.1:8088/";
+    let published = "curl -sS --max-time 2 http://203.0.113.1:8088/";
     await_text("a page from a container", || lab.exec(2, &["sh", "-c", published]).stdout);
     // Packets that leave the mesh are masqueraded.
-    let ping = ["podman", "2", "exec", "client", "ping", "-c", "1", "-W", "1", "10.99.0.254"];
+    let ping = ["podman", "2", "exec", "client", "ping", "-c", "1", "-W", "1", "203.0.113.254"];
     await_success("a ping out of the mesh", || lab.lab(ping));
     // Request a fixed address from a range that this host owns.
     let wanted = address.rsplit_once('.').map(|(net, _)| format!("{net}.200")).expect("IPv4");

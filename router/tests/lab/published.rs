@@ -11,7 +11,7 @@ use crate::waits::await_text;
 
 #[test]
 fn published_ports_answer_from_everywhere_and_open_nothing_else() {
-    let lab = Lab::up("publish", 2);
+    let lab = Lab::on_lan("publish", 2);
     lab.launch(1, &[&["--ipalloc-init", "founder"], &DUAL_STACK[..]].concat());
     let ask = |to: &str| format!("echo ask | socat -T1 -t1 - {to}");
     let from_outside = |to: &str| lab.exec(2, &["sh", "-c", &ask(to)]).stdout;
@@ -74,7 +74,7 @@ fn streams_leave_an_ended_pod_whose_ports_a_firewall_has_restored() {
     let lab = Lab::up("oldports", 2);
     lab.launch(1, &[&["--ipalloc-init", "founder"], &DUAL_STACK[..]].concat());
     lab.attach(1, "stays", &["--publish", "1:1"]);
-    lab.attach(1, "ends", &["--publish", "5353:53/udp", "--publish", "10.99.0.1:5354:53/udp"]);
+    lab.attach(1, "ends", &["--publish", "5353:53/udp", "--publish", "203.0.113.1:5354:53/udp"]);
     let saved = lab.dir().join("nftables.conf").display().to_string();
     lab.shell(1, &format!("(echo flush ruleset; nft list ruleset) > {saved}"));
     lab.weft_ok(
@@ -87,7 +87,8 @@ fn streams_leave_an_ended_pod_whose_ports_a_firewall_has_restored() {
         let socket = open(&lab.namespace(host)).run(|| UdpSocket::bind(("::", port)));
         socket.unwrap().inspect(|it| it.set_nonblocking(true).unwrap()).unwrap()
     };
-    let streams = [("::ffff:10.99.0.1", 5353), ("fd99::1", 5353), ("::ffff:10.99.0.1", 5354)];
+    let streams =
+        [("::ffff:203.0.113.1", 5353), ("3fff:99::1", 5353), ("::ffff:203.0.113.1", 5354)];
     let client = bind(2, 4000);
     let daemon = Pid::from_raw(lab.daemon(1).running().expect("it runs").cast_signed());
     kill(daemon, Signal::SIGSTOP).unwrap();

@@ -171,7 +171,7 @@ fn revoked_sponsor_admits_nobody_and_its_earlier_members_stay() {
     let late = full_name(lab, 4);
     lab.ok(["kill", "2"]);
     lab.ok(["heal"]);
-    lab.weft_ok(4, &["connect", "--replace", "10.99.0.1"], "");
+    lab.weft_ok(4, &["connect", "--replace", "203.0.113.1"], "");
     lab.await_json(4, &CONNECTIONS, "the refusal", |it| it.to_string().contains("revoked"));
     for host in [1, 3] {
         await_peers(lab, host, 2);
@@ -302,7 +302,8 @@ fn locked_mesh_says_that_its_new_rules_wait_for_an_older_node() {
     let mesh = Locked::of(lab, 2);
     let lab = &mesh.lab;
     await_text("limits of members wait for", || lab.weft(1, &["status"]).stdout);
-    let refused = mesh.signed(&["token", "new", "--address", "10.99.0.1", "--namespaces", "shop"]);
+    let refused =
+        mesh.signed(&["token", "new", "--address", "203.0.113.1", "--namespaces", "shop"]);
     assert!(refused.code == 1 && refused.stderr.contains("(h2)"), "{}", refused.stderr);
     let token = mesh.token();
     lab.launch(3, &["--join", &token]);

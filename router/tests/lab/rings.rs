@@ -52,7 +52,7 @@ fn separate_rings_keep_working_until_they_are_merged() {
         lab.await_ping(from, "own", unique[to - 1]);
     }
 
-    lab.ok(["weft", "3", "connect", "10.99.0.1"]);
+    lab.ok(["weft", "3", "connect", "203.0.113.1"]);
     for host in 1..=4 {
         await_another_ring(&lab, host, 2, 3);
     }

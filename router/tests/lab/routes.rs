@@ -61,7 +61,7 @@ fn await_gateway(lab: &Lab, host: usize) {
 #[test]
 #[ignore = "needs bird and vtysh"]
 fn router_reaches_pods_through_the_nodes_that_are_alive() {
-    let lab = Lab::up("routes", 3);
+    let lab = Lab::on_lan("routes", 3);
     lab.launch(1, &["--ipalloc-init", "founder"]);
     lab.launch(2, &["h1"]);
     lab.ok(["ready", "1", "2"]);
@@ -110,7 +110,7 @@ fn router_reaches_pods_through_the_nodes_that_are_alive() {
 #[test]
 #[ignore = "needs bird"]
 fn router_reaches_each_pod_through_its_own_node() {
-    let lab = Lab::up("ownroutes", 3);
+    let lab = Lab::on_lan("ownroutes", 3);
     let trust = ["--trusted-subnets", "10.99.0.0/24"];
     lab.launch(1, &[&["--ipalloc-init", "founder"][..], &trust].concat());
     lab.ok(["ready", "1"]);

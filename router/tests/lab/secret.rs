@@ -36,8 +36,8 @@ fn node_with_another_secret_gets_no_peer() {
     let outsider = outsider.as_str().expect("the name is text").to_owned();
     await_reason(&lab, 3);
     // The node retries by itself. These commands make it retry at once.
-    lab.ok(["weft", "3", "forget", "10.99.0.1"]);
-    lab.ok(["weft", "3", "connect", "10.99.0.1"]);
+    lab.ok(["weft", "3", "forget", "203.0.113.1"]);
+    lab.ok(["weft", "3", "connect", "203.0.113.1"]);
     lab.await_metric(1, "weft_admission_failures_total", 2.0);
 
     for host in [1, 2] {
@@ -66,7 +66,7 @@ fn node_with_another_secret_gets_no_peer() {
         let log = lab.log(host);
         let warnings: Vec<_> = log
             .lines()
-            .filter(|line| line.contains("10.99.0.3") && line.contains("WARN"))
+            .filter(|line| line.contains("203.0.113.3") && line.contains("WARN"))
             .collect();
         assert_eq!(warnings.len(), 1, "host {host} logs the outsider once: {warnings:#?}");
     }

@@ -69,7 +69,7 @@ fn check_foresees_each_refused_start_and_status_repeats_its_error() {
     let _others = [
         occupy(&lab, "UDP4-RECV", 51820, "0.0.0.0"),
         occupy(&lab, "TCP4-LISTEN", 443, "0.0.0.0"),
-        occupy(&lab, "TCP4-LISTEN", 6782, "10.99.0.1"),
+        occupy(&lab, "TCP4-LISTEN", 6782, "203.0.113.1"),
     ];
 
     let state = || lab.shell(1, &format!("ls -lR --full-time {}/data; ip -o link", dir.display()));
@@ -145,7 +145,12 @@ fn edit_is_shown_and_sighup_applies_it_unless_it_is_bad() {
 
 #[test]
 fn reloads_leak_nothing_and_lose_no_signal() {
-    let lab = Lab::pair("reloads", &["--tcp-listen", "8443", "--trusted-subnets", "10.99.0.0/24"]);
+    let lab = Lab::on_lan("reloads", 2).with_pair(&[
+        "--tcp-listen",
+        "8443",
+        "--trusted-subnets",
+        "10.99.0.0/24",
+    ]);
     lab.pod(1, "a");
     lab.ok(["weft", "1", "expose"]);
     let (remote, process) = (lab.pod(2, "b"), daemon(&lab));

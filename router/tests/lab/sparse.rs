@@ -85,9 +85,7 @@ fn pods_of_a_sparse_mesh_reach_each_other_while_nodes_come_and_go() {
     let of_node = |host: usize| {
         let first = lab.json(host, &["ps", "--json"]).expect("a daemon")[0].take();
         let in_mesh = first["ips"][0].as_str().filter(|_| first["container"] == "weft:expose");
-        in_mesh
-            .and_then(|it| it.split('/').next())
-            .map_or_else(|| weft_lab::address(host), str::to_owned)
+        in_mesh.and_then(|it| it.split('/').next()).map_or_else(|| lab.address(host), str::to_owned)
     };
     let expected: Vec<_> =
         pods.iter().skip(2).flat_map(|(host, pod)| [of_node(*host), pod.clone()]).collect();
@@ -148,7 +146,7 @@ fn sessions_over_plain_routes_give_way_to_new_ones_and_their_use_is_noticed() {
 
 fn use_more_sessions_than_allowed(transport: &str, plain_routes: &str) {
     const NODES: usize = 10;
-    let lab = Lab::up(&format!("sparse{transport}"), NODES);
+    let lab = Lab::on_lan(&format!("sparse{transport}"), NODES);
     // Nodes may connect by any of their addresses, so all must be trusted.
     for host in 1..=NODES {
         lab.shell(host, "ip -6 address flush dev eth0 scope global");

@@ -33,13 +33,13 @@ fn underlay_without_ipv4_carries_pods_of_both_families() {
     for host in ["1", "2"] {
         lab.ok(["exec", host, "ip", "-4", "address", "flush", "dev", "eth0"]);
     }
-    let ipv4_ping = lab.exec(2, &["ping", "-n", "-c", "1", "-W", "1", "10.99.0.1"]);
+    let ipv4_ping = lab.exec(2, &["ping", "-n", "-c", "1", "-W", "1", "203.0.113.1"]);
     assert_ne!(ipv4_ping.code, 0, "the underlay has IPv4: {}", ipv4_ping.stdout);
     lab.launch(1, &[&DUAL_STACK[..], &["--ipalloc-init", "founder"]].concat());
-    lab.launch(2, &[&DUAL_STACK[..], &["[fd99::1]"]].concat());
+    lab.launch(2, &[&DUAL_STACK[..], &["[3fff:99::1]"]].concat());
     lab.await_mesh(PATIENCE);
     let connections = lab.json(2, &["status", "connections", "--json"]).expect("there is a table");
-    assert_eq!(connections[0]["address"], "[fd99::1]:6783", "{connections}");
+    assert_eq!(connections[0]["address"], "[3fff:99::1]:6783", "{connections}");
     let server = ["socat", "TCP6-LISTEN:8080,ipv6only=0,reuseaddr,fork", ANSWER];
     let _servers = [1, 2].map(|host| {
         lab.pod(host, "a");

@@ -166,7 +166,7 @@ fn refuse(lab: &Lab, pattern: &str) {
 
 #[test]
 fn failed_repair_of_any_table_is_reported_and_repeated() {
-    let lab = Lab::up("repair", 1);
+    let lab = Lab::on_lan("repair", 1);
     let _daemon = launch_with_faulty_nft(&lab, &["--trusted-subnets", "10.99.0.0/24"]);
     let network = lab.dir().join("network.conflist");
     let list = r#"{"cniVersion": "1.0.0", "name": "weft", "plugins": [{"type": "weft-net", "ipMasq": true}]}"#;

@@ -116,7 +116,7 @@ struct Stored {
 
 impl Stored {
     fn unpack(archive: &Path) -> Self {
-        let lab = Lab::up("stored", 3);
+        let lab = Lab::on_lan("stored", 3);
         lab.add_lan(2);
         let mut tar = Command::new("tar");
         run(tar.args(["--no-same-owner", "-xzf"]).arg(archive).arg("-C").arg(lab.dir()), "")
@@ -260,7 +260,7 @@ fn locked_meshes_of_all_releases_open_whole() {
 
 #[test]
 fn tables_of_format_0_are_replaced() {
-    let lab = Lab::up("former", 1);
+    let lab = Lab::on_lan("former", 1);
     let tables = "add table inet weft-policy; add table bridge weft-port; add table inet other";
     lab.ok(["exec", "1", "nft", tables]);
     lab.launch(1, &["--ipalloc-init", "founder"]);

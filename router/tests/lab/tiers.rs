@@ -2,7 +2,6 @@
 //! the diagnoses, and older nodes.
 
 use serde_json::json;
-use weft_lab::address;
 
 use crate::harness::{Lab, PATIENCE, Promise, eventually};
 use crate::policies::{apply, grows, pod};
@@ -28,7 +27,7 @@ fn pods_stay_away_from_all_addresses_of_hosts_also_after_a_restart_alone() {
         let ips = lab.json(host, &["ps", "--json"]).expect("it answers")[0]["ips"][0].clone();
         ips.as_str().and_then(|it| it.split('/').next()).expect("an address").to_owned()
     };
-    let hosts = [inside(1), address(1), "192.0.2.1".to_owned(), inside(2), address(2)];
+    let hosts = [inside(1), lab.address(1), "192.0.2.1".to_owned(), inside(2), lab.address(2)];
     hosts.iter().for_each(|to| lab.await_ping(1, "web", to));
     let manifest = admin("hosts", NO_HOSTS);
     let preview = lab.weft_ok(1, &["policy", "apply", "--dry-run", "-f", "-"], &manifest);
@@ -61,7 +60,7 @@ fn pods_stay_away_from_all_addresses_of_hosts_also_after_a_restart_alone() {
     lab.shell(1, "nft flush ruleset");
     lab.launch(1, &[]);
     lab.await_status(1, "the rules", |status| status["policy"]["enforcing"] == true);
-    lab.assert_ping_denied(1, (1, "web"), &address(2));
+    lab.assert_ping_denied(1, (1, "web"), &lab.address(2));
     let refused = lab.weft(1, &["policy", "delete", "hosts"]);
     assert!(
         refused.stderr.contains("did you mean ClusterNetworkPolicy/hosts?"),
@@ -69,7 +68,7 @@ fn pods_stay_away_from_all_addresses_of_hosts_also_after_a_restart_alone() {
         refused.stderr
     );
     lab.weft_ok(1, &["policy", "delete", "ClusterNetworkPolicy/hosts"], "");
-    lab.await_ping(1, "web", &address(1));
+    lab.await_ping(1, "web", &lab.address(1));
     assert!(
         !lab.ruleset(1, &[]).contains("guarded4"),
         "without such policies, nothing is left of them"
@@ -99,13 +98,13 @@ fn assert_cut(lab: &Lab, before: impl Fn(&Lab)) {
     let _server = lab.spawn(1, &["socat", "TCP-LISTEN:9000,reuseaddr", lines]);
     let got = lab.dir().join("got");
     let (from, to) = (
-        format!("TCP:{}:9000,retry=100,interval=0.1", address(1)),
+        format!("TCP:{}:9000,retry=100,interval=0.1", lab.address(1)),
         format!("CREATE:{}", got.display()),
     );
     let _client = lab.podspawn(1, "web", &["socat", "-u", &from, &to]);
     eventually("a stream", PATIENCE, || grows(&got));
     before(lab);
-    let rule = format!("egress: [{{action: Deny, to: [{{networks: [{}/32]}}]}}]", address(1));
+    let rule = format!("egress: [{{action: Deny, to: [{{networks: [{}/32]}}]}}]", lab.address(1));
     lab.weft_ok(1, &["policy", "apply", "-f", "-"], &admin("lan", &rule));
     // The host's own segments are refused, so its server gives up.
     eventually("the end of the server's socket", PATIENCE, || {
@@ -157,7 +156,7 @@ fn first_node_accepts_a_policy_before_its_first_pod() {
     lab.launch(1, &[]);
     lab.weft_ok(1, &["policy", "apply", "-f", "-"], &admin("hosts", NO_HOSTS));
     lab.pod(1, "web");
-    lab.assert_ping_denied(1, (1, "web"), &address(1));
+    lab.assert_ping_denied(1, (1, "web"), &lab.address(1));
 }
 
 #[test]

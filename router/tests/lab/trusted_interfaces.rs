@@ -49,7 +49,7 @@ fn has_received(socket: &UdpSocket) -> bool {
 #[test]
 fn vxlan_from_the_address_of_a_peer_is_refused_on_another_interface() {
     for (subnet, [first, peer], wan) in NETWORKS {
-        let lab = Lab::up("wanin", 3);
+        let lab = Lab::on_lan("wanin", 3);
         add_wan(&lab, wan);
         let [IpAddr::V4(victim), IpAddr::V4(remote)] = launch(&lab, subnet, first, "vxlan") else {
             panic!("the mesh has IPv4 addresses");
@@ -72,7 +72,7 @@ fn vxlan_from_the_address_of_a_peer_is_refused_on_another_interface() {
 #[test]
 fn vxlan_does_not_follow_the_default_route_when_the_trusted_interface_fails() {
     for (subnet, [first, peer], wan) in NETWORKS {
-        let lab = Lab::up("wanout", 3);
+        let lab = Lab::on_lan("wanout", 3);
         add_wan(&lab, wan);
         run(&lab, 1, &format!("ip route add default via {} metric 1", wan[1]));
         // The router keeps whatever is sent to the peer's port for VXLAN.
@@ -98,7 +98,7 @@ fn vxlan_does_not_follow_the_default_route_when_the_trusted_interface_fails() {
 #[test]
 fn plain_routes_ignore_a_neighbour_with_the_address_of_a_peer_on_another_interface() {
     let (subnet, [first, peer], wan) = NETWORKS[0];
-    let lab = Lab::up("wanroute", 3);
+    let lab = Lab::on_lan("wanroute", 3);
     add_wan(&lab, wan);
     // A machine on that link causes such an entry by ARP.
     let entry = "lladdr 02:00:00:00:00:03 dev wan nud reachable";
@@ -113,7 +113,7 @@ fn plain_routes_ignore_a_neighbour_with_the_address_of_a_peer_on_another_interfa
 
 #[test]
 fn host_without_an_address_in_a_trusted_subnet_says_so_until_it_has_one() {
-    let lab = Lab::up("nocard", 2);
+    let lab = Lab::on_lan("nocard", 2);
     let trust = |subnets| ["--trusted-subnets", subnets, "--plain-routes", "off"];
     lab.launch(
         1,
@@ -130,7 +130,7 @@ fn host_without_an_address_in_a_trusted_subnet_says_so_until_it_has_one() {
 fn kernel_paths_close_when_the_daemon_is_killed() {
     for transport in ["vxlan", "route"] {
         let (subnet, [first, _], _) = NETWORKS[0];
-        let lab = Lab::up("unprobed", 2);
+        let lab = Lab::on_lan("unprobed", 2);
         let pods = launch(&lab, subnet, first, transport);
         let sockets = [1, 2].map(|host| bind(&lab.pod_namespace(host, "a"), pods[host - 1], PORT));
         for (host, other) in [(1, pods[1]), (2, pods[0])] {

@@ -37,17 +37,17 @@ fn site_reaches_the_machines_behind_a_one_to_one_nat() {
     connect_privately(&lab);
     // Only the site's own packets can show it the way to h2.
     lab.shell(2, "nft 'table ip group { chain c { type filter hook output priority 0; oifname eth0 ct state new drop; }; }'");
-    lab.launch(1, &["--ipalloc-init", "founder", "--announce", "10.99.0.77"]);
-    lab.launch(2, &["172.31.0.1", "--announce", "10.99.0.2"]);
-    lab.launch(3, &["10.99.0.1"]);
-    lab.await_address(3, 2, "10.99.0.2:");
+    lab.launch(1, &["--ipalloc-init", "founder", "--announce", "203.0.113.77"]);
+    lab.launch(2, &["172.31.0.1", "--announce", "203.0.113.2"]);
+    lab.launch(3, &["203.0.113.1"]);
+    lab.await_address(3, 2, "203.0.113.2:");
     lab.await_warning(
         1,
-        "the setting announce names 10.99.0.77, but other nodes see this one at 10.99.0.1",
+        "the setting announce names 203.0.113.77, but other nodes see this one at 203.0.113.1",
     );
     let line = lab.weft_ok(1, &["token", "new"], "");
     let token = weft_crypto::JoinToken::parse(line.split_whitespace().last().expect("a token"));
-    assert_eq!(token.expect("it is valid").peers[..2], ["10.99.0.77:6783", "10.99.0.1:6783"]);
+    assert_eq!(token.expect("it is valid").peers[..2], ["203.0.113.77:6783", "203.0.113.1:6783"]);
 }
 
 /// Connects h1 and h2 by a second interface, `private`.
@@ -74,14 +74,14 @@ fn avoided_interface_or_network_is_used_only_while_nothing_else_works() {
         lab.launch(2, &["172.31.0.1"]);
         let await_network =
             |start| [(1, 2), (2, 1)].map(|(host, to)| lab.await_address(host, to, start));
-        await_network("10.99.0.");
+        await_network("203.0.113.");
         let [address, _] = [1, 2].map(|host| lab.pod(host, "a"));
         let _pings = crate::paths::pings(&lab, 2, "a", &address);
         lab.ok(["cut", "1", "2"]);
         lab.await_warning(1, "take a path that the setting avoid excludes");
         lab.await_ping(2, "a", &address);
         lab.ok(["heal"]);
-        await_network("10.99.0.");
+        await_network("203.0.113.");
     }
 }
 

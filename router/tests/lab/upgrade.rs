@@ -228,7 +228,7 @@ fn locked_mesh_of_the_first_release_is_upgraded_without_losing_a_member() {
     old_weft(1, &["secret", "lock", &mesh.secret], "");
     old_weft(1, &["policy", "apply", "-f", "-"], &policy("deny", "{podSelector: {}}"));
     await_text("is a member", || lab.weft(2, &["log"]).stdout);
-    let new = ["token", "new", "--address", "10.99.0.2", "--secret-file", &mesh.secret];
+    let new = ["token", "new", "--address", "203.0.113.2", "--secret-file", &mesh.secret];
     let [used, open] =
         [0, 1].map(|_| old_weft(2, &new, "").split_whitespace().last().unwrap().to_owned());
     let arguments = [vec![], vec!["h1"], vec!["--join", &used]];

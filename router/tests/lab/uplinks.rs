@@ -143,8 +143,8 @@ fn traffic_follows_the_default_route_to_lte_and_back() {
     let hub = lab.join_hub([2], &["h1", "--metered", "wwan0"]);
     let pings = pings(&lab, 2, "a", &hub);
     for (change, address, uplink) in [
-        ("ip link set eth0 down", "10.99.0.3:", "wwan0, metered;"),
-        ("ip link set eth0 up; ip route add default via 192.168.2.1", "10.99.0.2:", "eth0;"),
+        ("ip link set eth0 down", "203.0.113.3:", "wwan0, metered;"),
+        ("ip link set eth0 up; ip route add default via 192.168.2.1", "203.0.113.2:", "eth0;"),
     ] {
         lab.shell(2, change);
         lab.await_address(1, 2, address);
@@ -168,7 +168,7 @@ fn hub_answers_from_the_address_that_was_dialled() {
     for (floating, length, target) in
         [("10.99.0.200", 24, "10.99.0.200:6783"), ("fd99::200", 64, "[fd99::200]:6783")]
     {
-        let lab = Lab::up("floating", 2);
+        let lab = Lab::on_lan("floating", 2);
         // The kernel does not choose a deprecated address.
         lab.shell(
             1,
@@ -194,7 +194,7 @@ fn hub_answers_from_the_address_that_was_dialled() {
 fn gossip_continues_if_a_node_sends_from_its_second_address() {
     // Host 2 is QUIC's client, which ignores unknown senders. Host 1 is the server, which follows them.
     for (sender, receiver) in [(1, 2), (2, 1)] {
-        let lab = Lab::up("second", 2);
+        let lab = Lab::on_lan("second", 2);
         lab.shell(sender, "ip address add 10.99.0.200/24 dev eth0");
         lab.join_hub([2], &["h1"]);
         lab.shell(
@@ -225,12 +225,12 @@ fn flow_that_a_router_does_not_translate_is_tried_from_a_fresh_port() {
         lab.on_router(2, "nft add rule ip nat out oifname eth0 masquerade");
     };
     let is_at_usual_port =
-        || connection(&lab, 1, 2).is_ok_and(|row| row["address"] == "10.99.0.2:6783");
+        || connection(&lab, 1, 2).is_ok_and(|row| row["address"] == "203.0.113.2:6783");
     forget_nat();
     lab.await_sized_ping(2, "a", &hub, "3000");
     assert!(!is_at_usual_port());
     lab.on_router(2, "conntrack -D -p udp --orig-port-src 6783");
-    lab.await_address(1, 2, "10.99.0.2:6783");
+    lab.await_address(1, 2, "203.0.113.2:6783");
 
     // A daemon that starts behind such a router has no link yet.
     lab.ok(["kill", "1"]);
@@ -285,7 +285,7 @@ fn address_that_is_routed_through_the_mesh_is_not_used() {
     // A new link starts a search at once. It sends one probe to the outside address for each one to that in the LAN.
     let before = lab.counted(2, "inside");
     lab.ok(["kill", "2"]);
-    lab.count(2, "outside", "postrouting", "ip daddr 10.99.0.3 udp length 49");
+    lab.count(2, "outside", "postrouting", "ip daddr 203.0.113.3 udp length 49");
     lab.launch(2, &["h1"]);
     eventually("a round of hole punching", 2 * PATIENCE, || {
         let bytes = lab.counted(2, "outside");
@@ -303,8 +303,8 @@ fn node_joins_where_only_576_bytes_pass() {
     lab.ok(["cut", "1", "2", "--over", "576"]);
     let hub = lab.join_hub([2], &["h1"]);
     lab.upload(2, &hub, 200_000);
-    let check = lab.weft(2, &["check", "--peer", "10.99.0.1"]).stdout;
-    assert!(check.contains("answers at 10.99.0.1:6783"), "{check}");
+    let check = lab.weft(2, &["check", "--peer", "203.0.113.1"]).stdout;
+    assert!(check.contains("answers at 203.0.113.1:6783"), "{check}");
 }
 
 #[test]
@@ -320,8 +320,8 @@ fn node_behind_nat64_reaches_all_ipv4_nodes_directly() {
     let _tayga =
         crate::harness::Background::start(inside(&lab.router(2), "tayga").arg("-dc").arg(&config));
     let hub = lab.join_hub([3], &["h1"]);
-    lab.launch(2, &["[2001:db8:64::10.99.0.1]:6783"]);
-    lab.await_address(2, 3, "[2001:db8:64::a63:3]");
+    lab.launch(2, &["[2001:db8:64::203.0.113.1]:6783"]);
+    lab.await_address(2, 3, "[2001:db8:64::cb00:7103]");
     lab.pod(2, "a");
     lab.await_sized_ping(2, "a", &hub, "1300");
 }
@@ -330,8 +330,8 @@ fn node_behind_nat64_reaches_all_ipv4_nodes_directly() {
 fn marks_of_congestion_cross_the_tunnel_and_dscp_only_if_wanted() {
     // Some kernels ignore `ip6 ecn set`.
     for (target, family, copy, dscp, mark) in [
-        ("10.99.0.1", "ip", "off", "cs0", "ip ecn set ce"),
-        ("[fd99::1]", "ip6", "on", "ef", "@nh,0,16 set 0x6bb0"),
+        ("203.0.113.1", "ip", "off", "cs0", "ip ecn set ce"),
+        ("[3fff:99::1]", "ip6", "on", "ef", "@nh,0,16 set 0x6bb0"),
     ] {
         let lab = Lab::up("ecn", 2);
         let hub = lab.join_hub([2], &[&format!("{target}:6783"), "--copy-dscp", copy]);

@@ -32,7 +32,7 @@ pub(crate) fn sent(lab: &Lab, host: usize, interface: &str) -> u64 {
 
 #[test]
 fn pods_talk_over_vxlan_if_both_nodes_trust_the_network() {
-    let lab = Lab::pair("vxlan", &[&TRUST[..], &DUAL_STACK].concat());
+    let lab = Lab::on_lan("vxlan", 2).with_pair(&[&TRUST[..], &DUAL_STACK].concat());
     lab.pod(1, "a");
     let addresses = lab.attach(2, "b", &[]);
     await_transport(&lab, "vxlan");
@@ -65,7 +65,7 @@ fn pods_talk_over_vxlan_if_both_nodes_trust_the_network() {
 
 #[test]
 fn pods_talk_over_vxlan_on_an_ipv6_network() {
-    let lab = Lab::up("vxlansix", 2);
+    let lab = Lab::on_lan("vxlansix", 2);
     let trust = ["--trusted-subnets", "fd99::/64", "--plain-routes", "off"];
     lab.launch(1, &[&["--ipalloc-init", "founder"][..], &trust].concat());
     lab.launch(2, &[&["[fd99::1]"][..], &trust].concat());
@@ -80,7 +80,7 @@ fn pods_talk_over_vxlan_on_an_ipv6_network() {
 
 #[test]
 fn port_in_use_is_reported_and_packets_are_encrypted() {
-    let lab = Lab::up("vxlanport", 2);
+    let lab = Lab::on_lan("vxlanport", 2);
     // A device that receives the packets of all networks, as other network plugins create it.
     lab.ok("exec 1 ip link add other type vxlan dstport 6784 external".split(' '));
     lab.ok("exec 1 ip link set other up".split(' '));
@@ -107,7 +107,7 @@ fn port_in_use_is_reported_and_packets_are_encrypted() {
 
 #[test]
 fn packets_are_encrypted_unless_both_nodes_trust_the_network() {
-    let lab = Lab::up("onetrusts", 2);
+    let lab = Lab::on_lan("onetrusts", 2);
     // This node tries plain routes as well.
     lab.launch(1, &[&["--ipalloc-init", "founder"][..], &TRUST[..2]].concat());
     lab.launch(2, &["h1"]);
@@ -129,12 +129,12 @@ fn packets_are_encrypted_unless_both_nodes_trust_the_network() {
 
 #[test]
 fn blocked_vxlan_port_interrupts_neither_pings_nor_tcp() {
-    survive_outage(&Lab::pair("vxlancut", &TRUST), &["--vxlan"], ["vxlan", "udp"]);
+    survive_outage(&Lab::on_lan("vxlancut", 2).with_pair(&TRUST), &["--vxlan"], ["vxlan", "udp"]);
 }
 
 #[test]
 fn path_returns_to_the_trusted_network_after_an_outage() {
-    let lab = Lab::pair("home", &TRUST);
+    let lab = Lab::on_lan("home", 2).with_pair(&TRUST);
     lab.pod(1, "a");
     let two = lab.pod(2, "a");
     await_transport(&lab, "vxlan");
@@ -258,7 +258,7 @@ fn send(namespace: &str, priority: u32, packet: &[u8]) {
 
 #[test]
 fn forged_vxlan_packets_do_not_arrive() {
-    let lab = Lab::up("vxlanforge", 3);
+    let lab = Lab::on_lan("vxlanforge", 3);
     lab.launch(1, &[&["--ipalloc-init", "founder"][..], &TRUST].concat());
     // Its port for VXLAN differs too.
     lab.launch(2, &[&["10.99.0.1:6783", "--port", "7783"][..], &TRUST].concat());

@@ -155,7 +155,7 @@ class Lab:
         self.environment = {}
 
     def __enter__(self):
-        self("up", self.hosts, self.shape)
+        self("up", self.hosts, self.shape, "--lan")
         return self
 
     def __exit__(self, *_):

@@ -15,11 +15,11 @@ pub(super) struct Mesh {
 
 impl Mesh {
     pub(super) fn new(stage: Stage, hosts: usize, mode: Mode) -> Self {
-        let lab = Lab::up("advice", hosts);
+        let lab = Lab::on_lan("advice", hosts);
         let server = (stage == Stage::Cluster).then(|| {
             let dir = lab.dir().join("kube");
             std::fs::create_dir(&dir).expect("the lab's directory can be written");
-            let server = ApiServer::start(dir, Some(lab.namespace(1)), &weft_lab::address(1));
+            let server = ApiServer::start(dir, Some(lab.namespace(1)), &lab.address(1));
             server.kubeconfig("admin");
             server.kubeconfig("weft");
             server

@@ -227,7 +227,7 @@ fn node_that_lies_in_its_own_name_harms_nobody_else() {
     let removed = mesh.signed(&["rmpeer", "h4"]);
     assert_eq!(removed.code, 0, "{}", removed.stderr);
     on_host(lab, 3, async || {
-        let to = SocketAddr::from(([10, 99, 0, 1], 6783));
+        let to = SocketAddr::new(lab.address(1).parse().expect("an address"), 6783);
         let data = lab.host_dir(3).join("data");
         let mut attacker = Attacker::connect(&data, victims[0], to).await;
         let is_ready = |state: &SnapshotV1| state.ring.is_some() && !state.orders.is_empty();

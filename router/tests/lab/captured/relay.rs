@@ -86,7 +86,7 @@ fn relay_that_answers_probes_cannot_stop_traffic() {
         ("the control connection", format!("udp length != {{ {PROBES}, {PINGS} }}"), 150),
         ("everything but probes", format!("udp length != {{ {PROBES} }}"), 80),
         // On a busy machine, a route through two relays can be the fastest. Then the first one does not send to host 2 itself.
-        ("pings to host 2", format!("ip daddr != 10.99.0.1 udp length {{ {PINGS} }}"), 80),
+        ("pings to host 2", format!("ip daddr != {} udp length {{ {PINGS} }}", lab.address(1)), 80),
     ] {
         let attack = || {
             let captured = relay(lab);

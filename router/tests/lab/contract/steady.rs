@@ -34,7 +34,7 @@ pub(super) fn start(survey: &mut Survey<'_>) {
     lab.launch(2, &DUAL_STACK.iter().copied().chain(["h1"]).collect::<Vec<_>>());
     survey.define("dir", &lab.dir().display().to_string());
     for host in 1..=3 {
-        survey.define(&format!("host{host}"), &weft_lab::address(host));
+        survey.define(&format!("host{host}"), &lab.address(host));
     }
     for host in [1, 2] {
         let is_ready = |status: &Value| status["ready"] == true;
@@ -43,7 +43,7 @@ pub(super) fn start(survey: &mut Survey<'_>) {
     }
     let secret = std::fs::read_to_string(lab.dir().join("secret")).expect("the lab has a secret");
     survey.define("secret", secret.trim());
-    let command = lab.weft_ok(1, &["token", "new", "--address", &weft_lab::address(1)], "");
+    let command = lab.weft_ok(1, &["token", "new", "--address", &lab.address(1)], "");
     survey.define("token", command.split_whitespace().last().expect("a token"));
 }
 

@@ -8,8 +8,8 @@ use weft_histories::world::{
     EDGE, HOSTS, HUBS, Host, LOW_LIMIT, MACHINE, Network, RANGES, SECOND_SERVER, lan_of,
 };
 use weft_histories::{Exemption, Fault, Mesh, Model};
-use weft_lab::Nat;
 use weft_lab::namespace::{inside, ip, nft, run};
+use weft_lab::{Nat, Underlay};
 
 use super::Outcome;
 use super::bystanders::Twins;
@@ -49,9 +49,11 @@ pub(super) fn add_addresses(network: Network, machine: usize, interface: &str) -
 
 impl Hosts {
     pub(super) fn new(mesh: Mesh) -> Self {
-        let lab = Lab::up("history", if mesh.low_limit { LOW_LIMIT.1 } else { EDGE });
+        let underlay = if mesh.trusted { Underlay::Lan } else { Underlay::Internet };
+        let lab = Lab::on(underlay, "history", if mesh.low_limit { LOW_LIMIT.1 } else { EDGE });
         let hosts =
             Self { traffic: Traffic::start(&lab.switch()), twins: RefCell::default(), lab, mesh };
+        hosts.traffic().underlay = underlay;
         let serve = |machine, network: Network, namespace: &str, interface| {
             // A bridge would take the MAC address of a port, and ports come and go.
             let mac = format!("link set {interface} address 02:00:00:00:00:fe\n");
@@ -105,14 +107,11 @@ impl Hosts {
         let (namespace, mac) = (self.lab.namespace(host), format!("02:00:00:00:00:0{host}"));
         let outer =
             if self.nat(host) == Nat::None { namespace.clone() } else { self.lab.router(host) };
-        configure(
-            &outer,
-            &format!("link set eth0 address {mac}\nroute replace default via 10.99.0.254"),
-        );
+        configure(&outer, &format!("link set eth0 address {mac}"));
         if host == EDGE && self.mesh.tcp_only {
-            let wall = "table ip wall { chain c { type filter hook forward priority -1
-                ip daddr 10.99.0.0/24 meta l4proto udp drop; }; }";
-            nft(&outer, wall).expect("the firewall is set up");
+            let wall =
+                format!("ip daddr {} meta l4proto udp drop", self.lab.underlay().prefix(false));
+            set_drops(&outer, "ip wall", &[("forward", wall)]);
         }
         if host == EDGE && self.mesh.slow_line {
             let slow =
@@ -149,10 +148,10 @@ impl Hosts {
     /// Lets the servers on the Internet talk with a host, or not.
     pub(super) fn set_internet(&self, host: Host, works: bool) {
         let [four, six] = [false, true].map(|is_ipv6| Network::Internet.cidr(0, is_ipv6));
-        let own = weft_lab::address(host);
+        let [own, own_six] = [false, true].map(|it| self.lab.underlay().address(host, it));
         let rules = |own_end, far_end| {
             format!(
-                "ip {own_end} {own} ip {far_end} {four} drop; ip6 {own_end} fd99::{host} ip6 {far_end} {six} drop"
+                "ip {own_end} {own} ip {far_end} {four} drop; ip6 {own_end} {own_six} ip6 {far_end} {six} drop"
             )
         };
         let drops = [("input", rules("saddr", "daddr")), ("output", rules("daddr", "saddr"))];
@@ -249,7 +248,7 @@ impl Hosts {
             (mesh.trusted && host != EDGE, &["--trusted-subnets", "10.99.0.0/30"]),
             (mesh.is_metered(host), &["--metered", "on"]),
             (mesh.tcp_only && HUBS.contains(&host), &["--tcp-listen", "443"]),
-            (mesh.tcp_only && host == EDGE, &["https://10.99.0.1"]),
+            (mesh.tcp_only && host == EDGE, &[&format!("https://{}", self.lab.address(1))]),
         ];
         let arguments: Vec<_> =
             options.iter().filter(|it| it.0).flat_map(|it| it.1).copied().collect();

@@ -100,6 +100,7 @@ fn has_partner(flow: Flow, model: &Model) -> bool {
 
 #[derive(Default)]
 pub(super) struct Traffic {
+    pub(super) underlay: weft_lab::Underlay,
     machines: BTreeMap<Machine, (Netns, Vec<Server>)>,
     /// The addresses of all machines, including those that are gone. IPv4 comes first.
     pub(super) addresses: BTreeMap<Machine, Vec<IpAddr>>,
@@ -413,8 +414,9 @@ impl Traffic {
             Source::Host(host) => self.addresses[&Machine::Host(host)][usize::from(is_ipv6)],
             Source::Alias => Network::Alias.address(MACHINE, is_ipv6),
             Source::Lan(host) => Network::Lan(lan_of(host).expect("a LAN")).address(host, is_ipv6),
-            Source::Uplink(host) if is_ipv6 => format!("fd99::{host}").parse().expect("an address"),
-            Source::Uplink(host) => weft_lab::address(host).parse().expect("an address"),
+            Source::Uplink(host) => {
+                self.underlay.address(host, is_ipv6).parse().expect("an address")
+            }
         }
     }
 }

@@ -48,7 +48,7 @@ fn hostile_pod_is_stopped_in_an_ipv4_mesh() {
 /// Runs all attacks in a mesh with these address ranges.
 fn run_attacks(name: &str, ranges: &str) {
     // With one worker, packets stay in order. So the arrival of a later packet shows that the earlier ones were dropped.
-    let lab = Lab::pair(name, &["--ipalloc-range", ranges, "--workers", "1"]);
+    let lab = Lab::on_lan(name, 2).with_pair(&["--ipalloc-range", ranges, "--workers", "1"]);
     let mut testbed = Testbed::new(&lab);
     let mut protections = Protections::new(lab.namespace(1));
     no_attack_arrives(&mut testbed, &protections);

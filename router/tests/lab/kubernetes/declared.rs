@@ -21,7 +21,7 @@ const STEPS: [(&str, Step); 5] = [
 #[test]
 #[ignore = "needs an API server"]
 fn nodes_follow_their_config_map_and_share_their_policies() {
-    let mut cluster = Cluster::start(Lab::up("declared", 3));
+    let mut cluster = Cluster::start(Lab::on_lan("declared", 3));
     for (name, step) in STEPS {
         println!("step: {name}");
         step(&mut cluster);

@@ -1,6 +1,6 @@
 //! The peer `nodes`, and the addresses that limited members announce.
 
-use weft_lab::{Nat, address};
+use weft_lab::Nat;
 
 use super::MASQUERADED;
 use crate::harness::{Lab, PATIENCE, Promise};
@@ -20,7 +20,7 @@ fn address_of_a_limited_member_opens_nothing_and_closes_only_its_host() {
     lab.await_mesh(PATIENCE);
     lab.pod_with(1, "app", MASQUERADED);
     let mesh = Locked::of(lab, 3);
-    let (lab, real) = (&mesh.lab, address(2));
+    let (lab, real) = (&mesh.lab, mesh.lab.address(2));
     let set =
         |member, option, value| mesh.signed_on(1, &["member", "set", member, option, value], "");
     let apply = |rules| lab.weft_ok(1, &["policy", "apply", "-f", "-"], &admin("hosts", rules));
@@ -33,7 +33,7 @@ fn address_of_a_limited_member_opens_nothing_and_closes_only_its_host() {
         set(member, "--outside-sources", "off");
         lab.assert_ping_denied(1, (1, "app"), claimed);
     }
-    set("h2", "--networks", "10.99.0.2/32");
+    set("h2", "--networks", "203.0.113.2/32");
     lab.await_ping(1, "app", &real);
     set("h2", "--networks", "none");
 

@@ -5,7 +5,7 @@ use crate::harness::Lab;
 
 #[test]
 fn gateway_reaches_the_other_subnets_of_its_vpc_by_its_default_route() {
-    let lab = Lab::pair("vpc", &[]);
+    let lab = Lab::on_lan("vpc", 2).with_pair(&[]);
     let router = lab.lan(1, "router", &[["172.31.1.2/24", "172.31.1.1/24"]]);
     shell(&router, "ip address add 172.31.2.50/32 dev lo");
     lab.shell(1, "ip -6 route flush default; ip route replace default via 172.31.1.1");

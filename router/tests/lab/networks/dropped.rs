@@ -18,7 +18,7 @@ fn status_names_the_rule_that_drops_real_connections_without_an_alarm() {
         (&client, &*web[0], 2, "forward", "drop"),
         (&client, "192.168.7.50", 1, "postrouting", "drop"),
         (&client, "192.168.7.1", 1, "input", "reject"),
-        (&lab.switch(), "10.99.0.2", 2, "forward", "reject"),
+        (&lab.switch(), "203.0.113.2", 2, "forward", "reject"),
     ] {
         let await_notes = |count: usize| {
             eventually(&format!("{count} notes about {to}"), PATIENCE, || {

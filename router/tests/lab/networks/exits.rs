@@ -20,7 +20,7 @@ const SERVER: &str = "198.51.100.7";
 /// h1 and h2 are exits, h3 is at a site behind a NAT, and h4 stands for the Internet.
 #[test]
 fn chosen_pods_leave_through_an_exit_and_never_directly() {
-    let lab = Lab::up("exit", 4);
+    let lab = Lab::on_lan("exit", 4);
     lab.nat(3, Nat::Restricted).expect("the NAT is set up");
     lab.shell(4, &format!("ip address add {SERVER}/32 dev eth0"));
     for namespace in [lab.namespace(1), lab.namespace(2), lab.router(3)] {
@@ -99,7 +99,7 @@ fn with_resolv_conf(lab: &Lab, text: &str, start: impl FnOnce() + Send) {
 /// h1 is the exit of a Pod on h2, and h3 is the name server of both.
 #[test]
 fn queries_for_public_names_take_the_exit() {
-    let lab = Lab::up("exitdns", 3);
+    let lab = Lab::on_lan("exitdns", 3);
     let bind = |namespace: &str, port| {
         let socket = open(namespace)
             .run(|| UdpSocket::bind(("0.0.0.0", port)))

@@ -19,7 +19,7 @@ const LAN: [[&str; 2]; 1] = [["192.168.7.1/24", "192.168.7.50/24"]];
 
 #[test]
 fn faulty_routes_are_refused_and_change_nothing() {
-    let lab = Lab::up("badroute", 2);
+    let lab = Lab::on_lan("badroute", 2);
     lab.lan(1, "device", &LAN);
     lab.shell(
         1,
@@ -103,7 +103,7 @@ fn routes_wait_for_nodes_of_an_older_release() {
 /// h2 announces the network through which h1 and h3 reach each other.
 #[test]
 fn announcement_captures_neither_a_lan_nor_the_way_to_a_node() {
-    let lab = Lab::up("capture", 3);
+    let lab = Lab::on_lan("capture", 3);
     lab.shell(3, "ip address flush dev eth0; ip address add 10.98.0.3/24 dev eth0; ip route replace default dev eth0");
     lab.shell(1, "ip route replace default dev eth0; sysctl -qw net.ipv4.conf.all.rp_filter=1");
     lab.shell(2, "ip route replace default dev eth0");
@@ -138,7 +138,7 @@ fn announcement_captures_neither_a_lan_nor_the_way_to_a_node() {
 
 #[test]
 fn no_packet_leaves_unencrypted_while_routes_or_the_daemon_are_missing() {
-    let lab = Lab::pair("noleak", &[]);
+    let lab = Lab::on_lan("noleak", 2).with_pair(&[]);
     let device = lab.lan(2, "device", &LAN);
     let _server = serve(&device, "device");
     lab.shell(1, "ip route replace default via 10.99.0.2");
@@ -193,7 +193,7 @@ fn replies_of_a_lan_stay_off_the_uplink_when_their_route_is_withdrawn() {
         lab.command(host, "expose");
         lab.command(host, &format!("route add 192.168.{host}.0/24"));
     }
-    lab.shell(2, "ip route replace default via 10.99.0.254; sysctl -qw net.ipv4.ip_forward=1");
+    lab.shell(2, "ip route replace default via 203.0.113.254; sysctl -qw net.ipv4.ip_forward=1");
     lab.command(1, "wait");
     let [at_client, uplink] = [&client, &lab.namespace(2)].map(|name| Capture::start(&lab, name));
     let send = |from, to| shell(from, &format!("echo hello | socat -u - UDP:{to}"));
@@ -242,7 +242,7 @@ fn stream_of_a_gateways_pod_is_masqueraded_from_the_return_of_its_lan() {
 /// The kernel looks up the route of an IPv6 packet without a source address twice.
 #[test]
 fn hosts_own_ipv6_packets_stay_off_the_uplink_without_the_bridge() {
-    let lab = Lab::pair("noleak6", &DUAL_STACK);
+    let lab = Lab::on_lan("noleak6", 2).with_pair(&DUAL_STACK);
     let device = lab.lan(2, "device", &[["fd01::1/64", "fd01::50/64"]]);
     let _server = serve(&device, "device");
     lab.shell(1, "ip route replace default via fd99::2");

@@ -75,7 +75,7 @@ fn gateway_with_a_dead_port_or_a_closed_firewall_gives_way_to_a_lower_priority()
 /// h1 is the gateway to a LAN with the same prefix as that of h2 and h3.
 #[test]
 fn lans_reach_each_other_only_between_exposed_gateways() {
-    let lab = Lab::up("lans", 3);
+    let lab = Lab::on_lan("lans", 3);
     let far = shared_lan(&lab);
     let near = lab.lan(1, "near", &[["192.168.1.1/24", "192.168.1.50/24"]]);
     let _servers = [serve(&far, "far"), serve(&near, "near")];
@@ -116,7 +116,7 @@ fn lans_reach_each_other_only_between_exposed_gateways() {
 /// The host of a gateway has the uplink as its route to the other LAN.
 #[test]
 fn gateway_sends_its_own_replies_and_errors_to_another_lan_through_the_mesh() {
-    let lab = Lab::pair("ownreply", &DUAL_STACK);
+    let lab = Lab::on_lan("ownreply", 2).with_pair(&DUAL_STACK);
     let near =
         lab.lan(1, "near", &[["192.168.1.1/24", "192.168.1.50/24"], ["fd01::1/64", "fd01::50/64"]]);
     lab.lan(2, "far", &[["192.168.2.1/24", "192.168.2.50/24"], ["fd02::1/64", "fd02::50/64"]]);

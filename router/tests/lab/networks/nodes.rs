@@ -43,7 +43,7 @@ impl Lab {
 #[test]
 #[ignore = "needs an API server"]
 fn connections_to_nodes_take_the_mesh_and_keep_their_source() {
-    let lab = Lab::up("nodes", 3);
+    let lab = Lab::on_lan("nodes", 3);
     lab.ok(["nat", "3", "restricted"]);
     (1..=2).for_each(|host| drop(lab.shell(host, "ip route replace default via 10.99.0.254")));
     lab.shell(2, "echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter");

@@ -46,7 +46,7 @@ fn lans_stay_connected_while_other_software_copies_and_sets_marks() {
         let [own, other] = [1, 50].map(|last| format!("192.168.{host}.{last}/24"));
         let device = lab.lan(host, &format!("device{host}"), &[[&own, &other]]);
         shell(&device, &format!("ip route replace default via 192.168.{host}.1"));
-        lab.shell(host, "ip route replace default via 10.99.0.254");
+        lab.shell(host, "ip route replace default via 203.0.113.254");
         lab.command(host, "expose");
         lab.command(host, &format!("route add 192.168.{host}.0/24 --keep-addresses"));
         device

@@ -30,16 +30,16 @@ fn old_pod(cluster: &Cluster, host: usize) -> (String, String) {
 #[test]
 #[ignore = "needs an API server"]
 fn old_and_new_pods_reach_each_other_under_policies() {
-    let cluster = Cluster::start(Lab::up("oldpods", 3));
+    let cluster = Cluster::start(Lab::on_lan("oldpods", 3));
     let lab = &cluster.lab;
     for host in 1..=2 {
-        cluster.node_at(host, &[&weft_lab::address(host)]);
+        cluster.node_at(host, &[&lab.address(host)]);
         cluster.kube_pod(&format!("new{host}"), host, "friend");
     }
     let [old1, old2] = [1, 2].map(|host| old_pod(&cluster, host));
     cluster.launch_with(1, &FLAGS);
     cluster.launch_with(2, &FLAGS[..1]);
-    lab.launch(3, &["--ipalloc-init=observer", &weft_lab::address(1)]);
+    lab.launch(3, &["--ipalloc-init=observer", &lab.address(1)]);
     lab.await_mesh(PATIENCE);
     let [new1, new2] = [1, 2].map(|host| lab.pod_with(host, &format!("new{host}"), MASQUERADED));
     let _servers = [&old1, &old2, &new1, &new2].map(|(pod, address)| serve(pod, address));

@@ -8,7 +8,7 @@ use crate::harness::{Lab, PATIENCE, eventually};
 
 /// Returns two nodes, of which the first announces a LAN with a server at 192.168.1.50.
 fn site(name: &str) -> (Lab, impl Sized) {
-    let lab = Lab::pair(name, &[]);
+    let lab = Lab::on_lan(name, 2).with_pair(&[]);
     let nas = lab.lan(1, "nas", &[["192.168.1.2/24", "192.168.1.50/24"]]);
     lab.command(1, "route add 192.168.1.0/24");
     let server = serve(&nas, "nas");
@@ -94,7 +94,7 @@ fn routes_of_a_router_cost_no_memory_and_leave_its_private_ones_in_force() {
 
 #[test]
 fn name_of_a_peer_is_resolved_although_an_announced_network_covers_the_name_server() {
-    let lab = Lab::up("ownserver", 2);
+    let lab = Lab::on_lan("ownserver", 2);
     let _nas = lab.lan(2, "nas", &[["192.168.1.2/24", "192.168.1.50/24"]]);
     // This name server is behind the router of the first host. It knows the second host under any name.
     super::shell(&lab.switch(), "ip address add 192.168.1.53 dev lo");

@@ -28,7 +28,7 @@ fn await_no_remains(lab: &Lab, host: usize) {
 
 #[test]
 fn trace_passes_a_stateful_firewall_and_reaches_no_pod_program_or_machine() {
-    let lab = Lab::pair("traceheld", &DUAL_STACK);
+    let lab = Lab::on_lan("traceheld", 2).with_pair(&DUAL_STACK);
     let device = lab.lan(2, "device", &[["192.168.7.1/24", "192.168.7.50/24"]]);
     lab.command(2, "route add 192.168.7.0/24");
     let exposed = lab.command(2, "expose");
@@ -89,7 +89,7 @@ fn trace_passes_a_stateful_firewall_and_reaches_no_pod_program_or_machine() {
 
 #[test]
 fn trace_follows_a_service_and_names_the_place_of_each_loss() {
-    let lab = Lab::pair("traceloss", &[]);
+    let lab = Lab::on_lan("traceloss", 2).with_pair(&[]);
     let ((client, a), (server, b)) =
         (lab.pod_with(1, "a", MASQUERADED), lab.pod_with(2, "b", MASQUERADED));
     let _server = serve(&server, "b");
@@ -132,7 +132,7 @@ fn trace_follows_a_service_and_names_the_place_of_each_loss() {
 
 #[test]
 fn traces_run_side_by_side_and_leave_nothing_when_they_are_killed() {
-    let lab = Lab::pair("tracekill", &[]);
+    let lab = Lab::on_lan("tracekill", 2).with_pair(&[]);
     let pods = [lab.pod(1, "a"), lab.pod(2, "b")];
     lab.await_ping(1, "a", &pods[1]);
     filter(&lab, 2, "forward", "tcp dport 81 drop");
@@ -171,7 +171,7 @@ fn traces_run_side_by_side_and_leave_nothing_when_they_are_killed() {
 
 #[test]
 fn trace_shows_that_a_vpn_takes_the_replies_of_a_published_port() {
-    let lab = Lab::single("tracevpn", &[]);
+    let lab = Lab::on_lan("tracevpn", 1).with_founder(&[]);
     lab.attach(1, "web", &["--publish", "80:80"]);
     lab.shell(1, "ip route replace default via 10.99.0.254");
     let trace = "trace 203.0.113.9 10.99.0.1 80";

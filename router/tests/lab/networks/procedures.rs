@@ -110,7 +110,7 @@ fn merge_keeps_removals_and_names_replaced_policies() {
         apply(&lab, founder, "both", spec);
         apply(&lab, founder, "equal", DENY);
     }
-    lab.command(3, "connect 10.99.0.1");
+    lab.command(3, "connect 203.0.113.1");
     lab.await_mesh(PATIENCE);
     // Both removals are ordered in the ring that does not remain.
     for host in ["2", "4"] {

@@ -39,7 +39,7 @@ impl Lab {
 /// h1 is a hub. h2 and h3 are at site A, h4 is at site B with the same addresses, and h5 is at site C.
 #[test]
 fn three_sites_reach_each_others_lans_and_survive_a_gateway() {
-    let lab = Lab::up("sites", 5);
+    let lab = Lab::on_lan("sites", 5);
     [(2, 2), (4, 2), (5, 5)].into_iter().for_each(|(host, net)| lab.site(host, net));
     lab.shell(3, "ip link delete eth0");
     lab.plug(2, &lab.namespace(3), "192.168.2.3");
@@ -184,7 +184,7 @@ fn gateway_serves_ipv6_and_gives_way_when_its_cable_is_pulled() {
 
 #[test]
 fn replies_return_through_an_exposed_host_without_any_route() {
-    let lab = Lab::pair("returns", &[]);
+    let lab = Lab::on_lan("returns", 2).with_pair(&[]);
     let laptop = lab.lan(1, "laptop", &[["192.168.1.3/24", "192.168.1.60/24"]]);
     shell(&laptop, "ip route add 10.32.0.0/12 via 192.168.1.3");
     lab.shell(2, "ip route replace default via 10.99.0.1");

@@ -6,7 +6,7 @@ use crate::policies::{apply, policy};
 
 #[test]
 fn published_port_sees_a_pod_through_the_mesh_and_its_host_through_the_underlay() {
-    let lab = Lab::pair("traceport", &DUAL_STACK);
+    let lab = Lab::on_lan("traceport", 2).with_pair(&DUAL_STACK);
     let _lan = lab.lan(2, "device", &[["192.168.7.1/24", "192.168.7.50/24"]]);
     lab.command(2, "route add 192.168.7.0/24");
     let (client, from) = lab.pod_with(1, "client", MASQUERADED);
@@ -47,7 +47,7 @@ fn published_port_sees_a_pod_through_the_mesh_and_its_host_through_the_underlay(
 
 #[test]
 fn trace_doubts_a_gateway_whose_replies_do_not_return() {
-    let lab = Lab::pair("traceback", &[]);
+    let lab = Lab::on_lan("traceback", 2).with_pair(&[]);
     let device = lab.lan(2, "device", &[["192.168.7.1/24", "192.168.7.50/24"]]);
     let _server = serve(&device, "device");
     lab.command(2, "route add 192.168.7.0/24");

@@ -15,7 +15,7 @@ const SERVER: &str = "198.51.100.7";
 
 #[test]
 fn closed_gateway_refuses_another_lan_at_its_own_programs_and_ports() {
-    let lab = Lab::pair("closedgate", &[]);
+    let lab = Lab::on_lan("closedgate", 2).with_pair(&[]);
     let guest = lab.lan(1, "guest", &[["192.168.1.1/24", "192.168.1.50/24"]]);
     lab.lan(2, "nas", &[["192.168.2.1/24", "192.168.2.50/24"]]);
     shell(&guest, "ip route add default via 192.168.1.1");
@@ -45,7 +45,7 @@ fn closed_gateway_refuses_another_lan_at_its_own_programs_and_ports() {
 /// h1 is the exit, and h3 stands for the Internet.
 #[test]
 fn exit_holds_if_the_server_speaks_first_and_for_further_addresses() {
-    let lab = Lab::up("exitways", 3);
+    let lab = Lab::on_lan("exitways", 3);
     lab.shell(
         3,
         &format!("ip address add {SERVER}/32 dev eth0; ip route add 10.32.0.0/12 via 10.99.0.2"),
@@ -101,7 +101,7 @@ fn exit_holds_if_the_server_speaks_first_and_for_further_addresses() {
 
 #[test]
 fn container_on_another_bridge_of_an_exposed_host_reaches_an_announced_network() {
-    let lab = Lab::pair("guestway", &[]);
+    let lab = Lab::on_lan("guestway", 2).with_pair(&[]);
     let _server = serve(&lab.lan(2, "nas", &[["192.168.7.1/24", "192.168.7.50/24"]]), "nas");
     let guest = lab.lan(1, "guest", &[]);
     shell(&guest, "ip address add 172.17.0.2/16 dev eth0; ip route add default via 172.17.0.1");
@@ -119,7 +119,7 @@ fn container_on_another_bridge_of_an_exposed_host_reaches_an_announced_network()
 
 #[test]
 fn node_that_masquerades_a_connection_applies_the_denial_for_its_sender() {
-    let lab = Lab::pair("hidden", &[]);
+    let lab = Lab::on_lan("hidden", 2).with_pair(&[]);
     let [(client, from), (server, to)] = [1, 2].map(|host| lab.pod_with(host, "a", MASQUERADED));
     let _server = serve(&server, "server");
     lab.shell(
@@ -142,7 +142,7 @@ fn node_that_masquerades_a_connection_applies_the_denial_for_its_sender() {
 /// h3 is a machine in the LAN of both gateways.
 #[test]
 fn stream_moves_to_a_new_gateway_while_its_server_sends_through_the_former_one() {
-    let lab = Lab::up("newgateway", 3);
+    let lab = Lab::on_lan("newgateway", 3);
     [1, 3].into_iter().for_each(|host| {
         drop(lab.shell(host, &format!("ip address add 192.168.7.{host}/24 dev eth0")))
     });

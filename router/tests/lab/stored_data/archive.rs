@@ -15,7 +15,7 @@ pub(super) fn write(release: &str, kind: &str) {
     let release = if release == "1" { version.trim().trim_start_matches("weft ") } else { release };
     let archive = releases().join(release).join(format!("{kind}.tar.gz"));
     assert!(!archive.exists(), "{} exists, and must never change", archive.display());
-    let lab = Lab::up("archive", 4);
+    let lab = Lab::on_lan("archive", 4);
     let secret = start(&lab, kind == "locked");
     fill(&lab);
     add_networks(&lab, secret.as_deref());

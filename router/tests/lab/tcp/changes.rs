@@ -77,7 +77,7 @@ fn second_listener_takes_over_and_a_stalled_stream_is_replaced() {
     lab.found(&LISTENING);
     lab.launch(2, &[&LISTENING[..], &["h1"]].concat());
     lab.launch(3, &["h1"]);
-    lab.launch(4, &["https://10.99.0.1"]);
+    lab.launch(4, &["https://203.0.113.1"]);
     lab.await_mesh(PATIENCE);
     let (far, _) = (lab.pod(3, "a"), lab.pod(4, "a"));
     lab.await_way([4, 1], "tcp", "direct");
@@ -97,15 +97,16 @@ fn second_listener_takes_over_and_a_stalled_stream_is_replaced() {
     assert_answered(during);
 
     // A middlebox forgets the connection.
-    let sockets = lab.shell(4, &format!("ss -Htn state established dst 10.99.0.{other}:443"));
+    let sockets = lab.shell(4, &format!("ss -Htn state established dst 203.0.113.{other}:443"));
     let port =
         sockets.split_whitespace().nth(2).and_then(|it| it.rsplit(':').next()).expect("a stream");
     let during = pings(&lab, 4, "a", &far);
     flow.await_progress();
     lab.restrict(4, &format!("tcp sport {port} drop; {ONLY_HTTPS}"));
-    crate::waits::await_text(&format!("stalled stream url=\"https://10.99.0.{other}:443"), || {
-        lab.log(4)
-    });
+    crate::waits::await_text(
+        &format!("stalled stream url=\"https://203.0.113.{other}:443"),
+        || lab.log(4),
+    );
     flow.await_progress();
     assert_answered(during);
 }

@@ -91,7 +91,7 @@ fn nodes_with_nothing_but_https_join_by_tokens_and_reach_all_pods() {
     lab.launch(2, &["--join", &lab.new_token()]);
     let tokens = [3, 4].map(|host| {
         let token = lab.new_token();
-        assert!(token.contains(",https://10.99.0.1:443"), "{token}");
+        assert!(token.contains(",https://203.0.113.1:443"), "{token}");
         lab.launch(host, &["--join", &token]);
         token
     });
@@ -114,9 +114,9 @@ fn nodes_with_nothing_but_https_join_by_tokens_and_reach_all_pods() {
     }
     let status = lab.weft(3, &["status"]).stdout;
     assert!(status.contains("direct, tcp") && status.contains("via h1, tcp"), "{status}");
-    let (checked, _) = lab.check_peer(3, "10.99.0.1", &[]);
-    assert!(checked.contains("allow UDP to port 6783 of 10.99.0.1"), "{checked}");
-    assert!(checked.contains("answers at https://10.99.0.1:443"), "{checked}");
+    let (checked, _) = lab.check_peer(3, "203.0.113.1", &[]);
+    assert!(checked.contains("allow UDP to port 6783 of 203.0.113.1"), "{checked}");
+    assert!(checked.contains("answers at https://203.0.113.1:443"), "{checked}");
 
     for (host, arguments) in [(3, ["--join", &tokens[0]]), (1, LISTENING)] {
         lab.ok(["kill", &host.to_string()]);
@@ -129,16 +129,16 @@ fn nodes_with_nothing_but_https_join_by_tokens_and_reach_all_pods() {
 fn strangers_at_the_listener_cost_little_and_keep_no_member_out() {
     let lab = sites("tcpflood", 3, &[3], ONLY_HTTPS);
     lab.found(&LISTENING);
-    let page = lab.shell(2, "curl -ksi https://10.99.0.1/");
+    let page = lab.shell(2, "curl -ksi https://203.0.113.1/");
     assert!(page.starts_with("HTTP/1.1 404") && !page.to_lowercase().contains("weft"), "{page}");
     lab.await_metric(1, "weft_tcp_failures_total{reason=\"stranger\"}", 1.0);
-    lab.shell(2, "head -c 100000 /dev/zero | socat -u - TCP:10.99.0.1:443 || true");
+    lab.shell(2, "head -c 100000 /dev/zero | socat -u - TCP:203.0.113.1:443 || true");
     lab.await_metric(1, "weft_tcp_failures_total{reason=\"no_tls\"}", 1.0);
 
-    const SILENT: &str = "import signal, socket\nall = [socket.create_connection(('10.99.0.1', 443)) for _ in range(600)]\nsignal.pause()";
+    const SILENT: &str = "import signal, socket\nall = [socket.create_connection(('203.0.113.1', 443)) for _ in range(600)]\nsignal.pause()";
     let _silent = lab.spawn(2, &["python3", "-c", SILENT]);
     lab.await_metric(1, "weft_listener_evictions_total{listener=\"tcp\"}", 300.0);
-    lab.launch(3, &["https://10.99.0.1"]);
+    lab.launch(3, &["https://203.0.113.1"]);
     await_peers(&lab, 3, 2);
     lab.await_metric(1, "weft_listener_timeouts_total{listener=\"tcp\"}", 200.0);
     let _more = lab.spawn(2, &["python3", "-c", SILENT]);
@@ -164,7 +164,7 @@ fn node_of_the_first_release_reaches_one_that_has_only_tcp() {
     let old = weft_lab::Lab::new(&tag, &programs).expect("a tag");
     lab.found(&[&LISTENING[..], &["--feature-level", "1"]].concat());
     old.launch(2, &["h1"]).expect("it starts");
-    lab.launch(3, &["https://10.99.0.1"]);
+    lab.launch(3, &["https://203.0.113.1"]);
     old.pod(2, "a", None).expect("a Pod");
     lab.pod(1, "a");
     lab.pod(3, "a");

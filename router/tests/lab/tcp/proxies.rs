@@ -56,7 +56,7 @@ fn nodes_join_through_a_proxy_whose_password_stays_secret() {
         (url(4, PASSWORD), "direct, tcp"),
     ] {
         std::fs::write(&file, format!("proxy = \"{setting}\"\n")).expect("it is writable");
-        lab.launch(4, &["https://10.99.0.1"]);
+        lab.launch(4, &["https://203.0.113.1"]);
         await_text(cause, || lab.weft(4, &["status"]).stdout);
         Promise::Encryption.check(|| {
             assert!(!lab.weft(4, &["bugreport"]).stdout.contains(PASSWORD));
@@ -71,18 +71,18 @@ fn nodes_join_through_a_proxy_whose_password_stays_secret() {
     lab.await_way([3, 4], "tcp", "relay");
 
     let (checked, _) =
-        lab.check_peer(3, "https://10.99.0.1", &[&format!("HTTPS_PROXY={}", url(3, PASSWORD))]);
+        lab.check_peer(3, "https://203.0.113.1", &[&format!("HTTPS_PROXY={}", url(3, PASSWORD))]);
     for part in
-        ["allow UDP to port 6783", "does not answer on TCP", "answers at https://10.99.0.1:443"]
+        ["allow UDP to port 6783", "does not answer on TCP", "answers at https://203.0.113.1:443"]
     {
         assert!(checked.contains(part), "{checked}");
     }
     let (refused, _) = lab.check_peer(
         3,
-        "https://10.99.0.1:8443",
+        "https://203.0.113.1:8443",
         &[&format!("HTTPS_PROXY={}", url(3, PASSWORD))],
     );
-    assert!(refused.contains("refuses connections to 10.99.0.1:8443"), "{refused}");
+    assert!(refused.contains("refuses connections to 203.0.113.1:8443"), "{refused}");
     let invalid = lab.run(2, &["--proxy", &url(2, PASSWORD).replace("http", "socks5")]);
     assert!(invalid.stderr.contains("HTTP proxy"), "{}", invalid.stderr);
     for text in [checked, refused, invalid.stderr, lab.log(3), lab.log(4)] {
@@ -115,19 +115,19 @@ fn listener_shares_its_port_with_a_web_site_behind_nginx() {
     );
     let _nginx =
         server(&lab, &lab.namespace(1), &["nginx", "-e", "stderr", "-c"], 443, &configuration);
-    lab.launch(4, &["https://10.99.0.1"]);
+    lab.launch(4, &["https://203.0.113.1"]);
     await_text("is no listener of this mesh (it answers 200 OK)", || {
         lab.weft(4, &["status"]).stdout
     });
-    lab.ok(["weft", "4", "connect", "--replace", "https://10.99.0.1/weft"]);
+    lab.ok(["weft", "4", "connect", "--replace", "https://203.0.113.1/weft"]);
     await_text("does not reach the listener (502", || lab.weft(4, &["status"]).stdout);
 
-    lab.found(&["--tcp-listen", "127.0.0.1:8443", "--tcp-announce", "https://10.99.0.1/weft"]);
+    lab.found(&["--tcp-listen", "127.0.0.1:8443", "--tcp-announce", "https://203.0.113.1/weft"]);
     lab.launch(2, &["h1"]);
     lab.launch(3, &["--join", &lab.new_token()]);
     lab.await_mesh(2 * PATIENCE);
     (1..=4).for_each(|host| drop(lab.pod(host, "a")));
     lab.await_pings(12);
     lab.await_way([3, 4], "tcp", "relay");
-    assert_eq!(lab.shell(3, "curl -ks https://10.99.0.1/"), "site");
+    assert_eq!(lab.shell(3, "curl -ks https://203.0.113.1/"), "site");
 }

@@ -6,17 +6,17 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::Signal;
 
-use crate::{Cut, Lab};
+use crate::{Cut, Lab, Underlay};
 
 /// The help text.
 pub const USAGE: &str = "\
-Creates hosts on one machine, to run Weft on. Each host is a network namespace. All are connected to one underlay
-(10.99.0.0/24 and fd99::/64).
+Creates hosts on one machine, to run Weft on. Each host is a network namespace. All are connected to one underlay:
+a routed Internet (203.0.113.0/24 and 3fff:99::/64), or with --lan one link (10.99.0.0/24 and fd99::/64).
 
 Usage: scripts/lab [--tag TAG] COMMAND [ARGUMENT...]
 
 The lab
-  up N [SHAPE]               creates the hosts h1 to hN. Several labs can run at the same time, with different tags
+  up N [SHAPE] [--lan]       creates the hosts h1 to hN. Several labs can run at the same time, with different tags
   down                       ends all processes of the lab and removes it
   status                     shows the hosts and Pods of the lab
   list                       prints the tags of all labs
@@ -27,8 +27,8 @@ The lab
                                star       only h1 and each other host
                                lossy[=P]  all, but P per cent of the packets are lost (default: 5)
                                two-sites-nat[=KIND,KIND]  all, with h2 and h3 behind NATs (default: restricted)
-  nat I KIND                 puts host I behind a NAT: cone, restricted, symmetric or none. Use it before you start
-                             anything on the host
+  nat I KIND                 puts host I behind a NAT: cone, restricted, symmetric, cloud or none. Use it before you
+                             start anything on the host
   renumber I                 changes the outside address of the NAT, which then forgets its connections
   partition GROUP...         separates groups of hosts, for example: partition 1,2 3
   cut I J [--one-way] [--data] [--vxlan] [--routes] [--over N]
@@ -103,9 +103,16 @@ impl Lab {
     fn print(&self, command: &str, arguments: &[&str]) -> Result<Option<String>> {
         let mut text = String::new();
         match (command, arguments) {
-            ("up", [hosts, shape @ ..]) if shape.len() < 2 => {
+            ("up", [hosts, rest @ ..]) => {
+                let (shape, underlay) = match rest {
+                    [shape @ .., "--lan"] => (shape, Underlay::Lan),
+                    shape => (shape, Underlay::Internet),
+                };
+                if shape.len() > 1 {
+                    return Ok(None);
+                }
                 let owner = std::env::var("WEFT_LAB_OWNER").ok().map(|pid| pid.parse());
-                self.up(hosts.parse()?, owner.transpose()?)?;
+                self.up(hosts.parse()?, underlay, owner.transpose()?)?;
                 shape.iter().try_for_each(|shape| self.shape(shape.parse()?))?;
             }
             ("down", []) => self.down(),

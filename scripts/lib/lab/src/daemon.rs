@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::Signal;
 
+use crate::Lab;
 use crate::namespace::{feed, run};
 use crate::process::{PidFile, wait_until};
-use crate::{Lab, address};
 
 impl Lab {
     /// Returns the command that runs `weft` against the daemon of a host.
@@ -64,7 +64,7 @@ impl Lab {
         }
         command.args(arguments.iter().map(|word| {
             let host = word.strip_prefix('h').and_then(|number| number.parse().ok());
-            host.map_or((*word).to_owned(), address)
+            host.map_or((*word).to_owned(), |host| self.address(host))
         }));
         Ok(command)
     }

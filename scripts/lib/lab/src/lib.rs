@@ -1,5 +1,5 @@
-//! Hosts on one machine, to run Weft on. Each host is a network namespace. All are connected to one underlay: a switch
-//! in its own namespace, with `10.99.0.0/24` and `fd99::/64`.
+//! Hosts on one machine, to run Weft on. Each host is a network namespace. All are connected to one [`Underlay`]: a switch
+//! in its own namespace.
 //!
 //! [`Lab`] is the entry point, for tests and for the command `scripts/lab`. The state of a lab is in the kernel and in
 //! `/run/weft-lab/TAG`, so several processes can use the same lab. All names contain the lab's tag, so several labs can
@@ -20,6 +20,7 @@ mod pods;
 mod process;
 pub mod project;
 pub mod sctp;
+mod switch;
 pub mod testing;
 mod underlay;
 
@@ -35,6 +36,7 @@ use anyhow::{Context, Result, bail, ensure};
 pub use nat::Nat;
 pub use pods::plugin_call;
 pub use process::PidFile;
+pub use switch::{SWITCH, Underlay};
 pub use underlay::{Cut, Shape};
 
 use namespace::{inside, ip, run};
@@ -66,7 +68,7 @@ impl Lab {
 
     /// Creates the lab with the hosts 1 to `hosts`. [`Lab::reap`] removes it when the process `owner` has ended.
     /// Fails if there is already a lab with this tag, or if the caller is not root. Then nothing is left behind.
-    pub fn up(&self, hosts: usize, owner: Option<u32>) -> Result<()> {
+    pub fn up(&self, hosts: usize, underlay: Underlay, owner: Option<u32>) -> Result<()> {
         ensure!((1..=250).contains(&hosts), "a lab has 1 to 250 hosts");
         ensure!(nix::unistd::geteuid().is_root(), "a lab needs root: run it with sudo");
         DirBuilder::new().recursive(true).mode(0o700).create(ROOT)?;
@@ -75,14 +77,14 @@ impl Lab {
             format!("lab '{tag}' already exists; 'scripts/lab down --tag {tag}' removes it")
         };
         fs::create_dir(self.dir()).with_context(exists)?;
-        let created = self.create(hosts, owner);
+        let created = self.create(hosts, underlay, owner);
         if created.is_err() {
             self.down();
         }
         created
     }
 
-    fn create(&self, hosts: usize, owner: Option<u32>) -> Result<()> {
+    fn create(&self, hosts: usize, underlay: Underlay, owner: Option<u32>) -> Result<()> {
         self.allow_programs()?;
         if let Some(owner) = owner {
             PidFile::new(self.dir().join("owner")).write(owner)?;
@@ -96,7 +98,7 @@ impl Lab {
             writeln!(namespaces, "netns add {}", self.namespace(host))?;
         }
         ip(None, &namespaces)?;
-        self.create_switch()?;
+        self.create_switch(underlay)?;
         (1..=hosts).try_for_each(|host| self.plug(host))
     }
 
@@ -156,7 +158,7 @@ impl Lab {
         self.check()?;
         let mut status = String::new();
         for host in self.hosts() {
-            let (namespace, address) = (self.namespace(host), address(host));
+            let (namespace, address) = (self.namespace(host), self.address(host));
             let pid = self.daemon(host).running().map_or("-".to_owned(), |pid| pid.to_string());
             status += &format!("h{host:<4} namespace={namespace} address={address} weft={pid}\n");
             for (pod, address) in self.pods_of(host) {
@@ -253,11 +255,6 @@ impl Lab {
     pub fn switch(&self) -> String {
         format!("weft-{}-net", self.tag)
     }
-}
-
-/// Returns a host's IPv4 address on the underlay.
-pub fn address(host: usize) -> String {
-    format!("10.99.0.{host}")
 }
 
 /// Returns the names in a directory, sorted. A missing directory has none.

@@ -5,8 +5,9 @@ use std::str::FromStr;
 
 use anyhow::{Result, bail, ensure};
 
+use crate::Lab;
 use crate::namespace::{inside, ip, nft, run};
-use crate::{Lab, address};
+use crate::switch::forward_in;
 
 /// The way in which a host's router handles packets from and to the host's port 6783.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,6 +20,8 @@ pub enum Nat {
     /// The outside port is different for each destination, and accepts packets only from that destination. Many company
     /// and mobile networks work like this.
     Symmetric,
+    /// All ports are translated one to one, and accept packets from everywhere. Only this kind has IPv6 too.
+    Cloud,
     /// There is no router.
     None,
 }
@@ -31,8 +34,11 @@ impl FromStr for Nat {
             "cone" => Self::Cone,
             "restricted" => Self::Restricted,
             "symmetric" => Self::Symmetric,
+            "cloud" => Self::Cloud,
             "none" => Self::None,
-            _ => bail!("unknown kind of NAT '{text}'; use cone, restricted, symmetric or none"),
+            _ => bail!(
+                "unknown kind of NAT '{text}'; use cone, restricted, symmetric, cloud or none"
+            ),
         })
     }
 }
@@ -51,10 +57,10 @@ impl Lab {
         if had_router {
             ip(None, &format!("netns del {router}"))?;
         }
-        let (inside, outside) = (format!("192.168.{host}"), address(host));
+        let (inside, outside) = (format!("192.168.{host}"), self.address(host));
         let mapping = match kind {
             Nat::Cone => format!("udp sport 6783 snat to {outside}:6783"),
-            Nat::Restricted => "masquerade".to_owned(),
+            Nat::Restricted | Nat::Cloud => "masquerade".to_owned(),
             Nat::Symmetric => "masquerade fully-random".to_owned(),
             Nat::None => return self.plug(host),
         };
@@ -66,11 +72,8 @@ impl Lab {
             &format!("link add lan netns {router} type veth peer name eth0 netns {namespace}"),
         )?;
         let commands = format!(
-            "link set lo up
-            address add {outside}/24 dev eth0
-            address add {inside}.1/24 dev lan
-            link set eth0 up
-            link set lan up"
+            "{}address add {inside}.1/24 dev lan\nlink set lan up",
+            self.underlay().configuration(host, false)
         );
         ip(Some(&router), &commands)?;
         let commands = format!(
@@ -79,12 +82,13 @@ impl Lab {
             route add default via {inside}.1"
         );
         ip(Some(&namespace), &commands)?;
-        run(
-            crate::namespace::inside(&router, "sysctl").args(["-qw", "net.ipv4.ip_forward=1"]),
-            "",
-        )?;
+        forward_in(&router)?;
+        if kind == Nat::Cloud {
+            self.translate_ipv6(host)?;
+        }
         let forwarding = match kind {
             Nat::Cone => format!("iifname eth0 udp dport 6783 dnat to {inside}.2:6783"),
+            Nat::Cloud => format!("iifname eth0 dnat to {inside}.2"),
             _ => String::new(),
         };
         // Like most routers, this one silently drops unsolicited packets.
@@ -97,6 +101,27 @@ impl Lab {
                     type filter hook forward priority 0
                     iifname eth0 ct state new ct status & dnat == 0 drop
                 }}
+            }}"
+        );
+        nft(&router, &rules)
+    }
+
+    fn translate_ipv6(&self, host: usize) -> Result<()> {
+        let (router, inside) = (self.router(host), format!("fd97:{host}:"));
+        let commands = format!(
+            "{}address add {inside}:1/64 dev lan nodad
+            address add fe80::1/64 dev lan nodad
+            address add fe80::{host:x}/64 dev eth0 nodad",
+            self.underlay().configuration(host, true)
+        );
+        ip(Some(&router), &commands)?;
+        let commands =
+            format!("address add {inside}:2/64 dev eth0 nodad\nroute add default via {inside}:1");
+        ip(Some(&self.namespace(host)), &commands)?;
+        let rules = format!(
+            "table ip6 nat {{
+                chain out {{ type nat hook postrouting priority srcnat; oifname eth0 masquerade; }}
+                chain in {{ type nat hook prerouting priority dstnat; iifname eth0 dnat to {inside}:2; }}
             }}"
         );
         nft(&router, &rules)
@@ -120,20 +145,15 @@ impl Lab {
             "renumber: host {host} is not behind a NAT; run 'scripts/lab nat {host} restricted' first"
         );
         let router = self.router(host);
-        let mut addresses = [address(host), address(host + 100)];
         let current =
             run(inside(&router, "ip").args(["-o", "address", "show", "dev", "eth0"]), "")?;
-        if current.contains(&format!(" {}/", addresses[1])) {
-            addresses.reverse();
-        }
-        let [old, new] = addresses;
+        let is_renumbered = current.contains(&format!(" {}/", self.address(host + 100)));
+        let new = if is_renumbered { host } else { host + 100 };
         // When an address is deleted, the kernel removes all connections that were masqueraded with it
         // (nf_nat_masquerade).
-        ip(
-            Some(&router),
-            &format!("address del {old}/24 dev eth0\naddress add {new}/24 dev eth0"),
-        )?;
-        Ok(new)
+        run(inside(&router, "ip").args(["-4", "address", "flush", "dev", "eth0"]), "")?;
+        ip(Some(&router), &self.underlay().configuration(new, false))?;
+        Ok(self.address(new))
     }
 
     pub(crate) fn has_router(&self, host: usize) -> bool {

@@ -7,8 +7,8 @@ use std::str::FromStr;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::namespace::{ip, nft};
-use crate::{Lab, Nat, address};
+use crate::namespace::nft;
+use crate::{Lab, Nat};
 
 /// The hosts that can reach each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,43 +72,6 @@ pub struct Cut {
 }
 
 impl Lab {
-    pub(crate) fn create_switch(&self) -> Result<()> {
-        let commands = "link set lo up
-            link add underlay type bridge mcast_snooping 0
-            address add 10.99.0.254/24 dev underlay
-            address add fd99::fe/64 dev underlay nodad
-            link set underlay up";
-        ip(Some(&self.switch()), commands)
-    }
-
-    /// Connects a namespace to a host's port of the switch. Both ends of the link are created in their namespaces, so
-    /// their names need not be unique on the machine.
-    pub(crate) fn connect(&self, namespace: &str, host: usize) -> Result<()> {
-        let switch = self.switch();
-        ip(
-            None,
-            &format!("link add eth0 netns {namespace} type veth peer name h{host} netns {switch}"),
-        )?;
-        ip(Some(&switch), &format!("link set h{host} master underlay up"))
-    }
-
-    /// Connects a host directly to the switch.
-    pub(crate) fn plug(&self, host: usize) -> Result<()> {
-        let namespace = self.namespace(host);
-        self.connect(&namespace, host)?;
-        // Real hosts have a default route too. Weft's check for overlapping ranges must ignore it.
-        let commands = format!(
-            "link set lo up
-            address add {}/24 dev eth0
-            address add fd99::{host:x}/64 dev eth0 nodad
-            link set eth0 mtu 1500 up
-            route add default via 10.99.0.254
-            route add default via fd99::fe",
-            address(host)
-        );
-        ip(Some(&namespace), &commands)
-    }
-
     /// Drops packets between two hosts, in addition to other cuts.
     /// Fails if one of the hosts does not exist.
     pub fn cut(&self, from: usize, to: usize, cut: Cut) -> Result<()> {
@@ -120,10 +83,10 @@ impl Lab {
         let routes = if cut.routes { "ip saddr 10.32.0.0/12" } else { "" };
         let over = cut.over.map_or(String::new(), |bytes| format!("meta length > {bytes}"));
         let mut rules =
-            format!("iifname h{from} oifname h{to} {data} {vxlan} {routes} {over} drop\n");
+            format!("meta mark {from} oifname h{to} {data} {vxlan} {routes} {over} drop\n");
         if !cut.one_way {
             rules +=
-                &format!("iifname h{to} oifname h{from} {data} {vxlan} {routes} {over} drop\n");
+                &format!("meta mark {to} oifname h{from} {data} {vxlan} {routes} {over} drop\n");
         }
         self.drop_packets("weft_lab", &rules)?;
         let mut file =
@@ -172,7 +135,9 @@ impl Lab {
         };
         let rule = match shape {
             Shape::Mesh => return self.drop_nothing("weft_shape"),
-            Shape::Lossy(percent) => format!("numgen random mod 100 < {percent} drop\n"),
+            Shape::Lossy(percent) => {
+                format!("meta mark != 0 numgen random mod 100 < {percent} drop\n")
+            }
             Shape::TwoSitesNat(one, other) => {
                 ensure!(
                     count >= 3,
@@ -201,13 +166,18 @@ impl Lab {
         all.filter(|(one, other)| condition(*one, *other)).collect()
     }
 
-    /// Adds rules for the packets that the switch forwards.
+    /// Adds rules for the packets that leave the switch. Their mark is the number of the host that has sent them, because a
+    /// routed packet has lost its port.
     fn drop_packets(&self, table: &str, rules: &str) -> Result<()> {
-        let hook = "type filter hook forward priority 0; policy accept;";
-        nft(
-            &self.switch(),
-            &format!("table bridge {table} {{ chain forward {{ {hook}\n{rules} }}\n}}"),
-        )
+        let ports = Vec::from_iter(self.hosts().iter().map(|host| format!("h{host} : {host}")));
+        let script = format!(
+            "table bridge {table} {{
+                chain entering {{ type filter hook prerouting priority 0; meta mark set iifname map {{ {} }}; }}
+                chain leaving {{ type filter hook postrouting priority 0; {rules} }}
+            }}",
+            ports.join(", ")
+        );
+        nft(&self.switch(), &script)
     }
 
     fn drop_nothing(&self, table: &str) -> Result<()> {
@@ -216,7 +186,6 @@ impl Lab {
 }
 
 fn drop_between(pairs: &[(usize, usize)]) -> String {
-    let pairs: Vec<_> =
-        pairs.iter().map(|(one, other)| format!("\"h{one}\" . \"h{other}\"")).collect();
-    format!("iifname . oifname {{ {} }} drop\n", pairs.join(", "))
+    let pairs: Vec<_> = pairs.iter().map(|(one, other)| format!("{one} . \"h{other}\"")).collect();
+    format!("meta mark . oifname {{ {} }} drop\n", pairs.join(", "))
 }
