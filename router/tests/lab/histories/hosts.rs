@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use weft_histories::world::{
-    EDGE, HOSTS, HUBS, Host, LOW_LIMIT, MACHINE, Network, RANGES, SECOND_SERVER, lan_of,
+    EDGE, HOSTS, HUBS, Host, LOW_LIMIT, MACHINE, Network, RANGES, SECOND_SERVER, SPARE, lan_of,
 };
 use weft_histories::{Exemption, Fault, Mesh, Model};
 use weft_lab::namespace::{inside, ip, nft, run};
@@ -85,8 +85,10 @@ impl Hosts {
                 &format!("route add {range} via {edge}\nroute add {other} via {edge}"),
             );
         }
-        hosts.lab.nat(EDGE, hosts.nat(EDGE)).expect("the NAT is set up");
-        HOSTS.into_iter().for_each(|host| hosts.wire(host, true));
+        for host in HOSTS {
+            hosts.lab.nat(host, hosts.nat(host)).expect("the NAT is set up");
+            hosts.wire(host, true);
+        }
         hosts
     }
 
@@ -99,7 +101,27 @@ impl Hosts {
     }
 
     fn nat(&self, host: Host) -> Nat {
-        if host == EDGE && self.mesh.nat { Nat::Restricted } else { Nat::None }
+        match host {
+            EDGE if self.mesh.nat => Nat::Restricted,
+            _ if self.mesh.is_in_cloud(host) => Nat::Cloud,
+            _ => Nat::None,
+        }
+    }
+
+    /// Starts a host's end of the second VPN. It runs over the uplink, so partitions cut it too.
+    fn start_vpn(&self, host: Host) {
+        let partner = match host {
+            2 => SPARE,
+            SPARE => 2,
+            _ => return,
+        };
+        let script = format!(
+            "ip link add tun0 up address 02:00:00:00:08:0{host} mtu 1450 type vxlan id 8 dstport 1194 remote {} nolearning
+            ip address add 192.168.108.{host}/24 dev tun0
+            tc qdisc add dev tun0 root tbf rate 500kbit burst 16k latency 200ms",
+            self.lab.address(partner)
+        );
+        self.lab.shell(host, &script);
     }
 
     /// Sets up the uplink and the LAN of a host with a new network namespace.
@@ -117,6 +139,9 @@ impl Hosts {
             let slow =
                 format!("qdisc add dev h{host} root tbf rate 500kbit burst 16k latency 200ms");
             run(inside(&self.lab.switch(), "tc").args(slow.split(' ')), "").expect("tc works");
+        }
+        if self.mesh.second_vpn {
+            self.start_vpn(host);
         }
         if let Some(lan) = lan_of(host) {
             let cable = format!(
@@ -238,7 +263,8 @@ impl Hosts {
             mesh.families().map(|it| Network::Internet.address(MACHINE, it).to_string()),
         )
         .join(",");
-        let options: [(bool, &[&str]); 10] = [
+        let options: [(bool, &[&str]); 11] = [
+            (mesh.cloud_hub && host == 1, &["--announce", &self.lab.address(1)]),
             (mesh.targets, &["--health-targets", &targets]),
             (host == 1, &["--ipalloc-init", "founder"]),
             (host != 1, &["h1"]),

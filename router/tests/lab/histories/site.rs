@@ -289,7 +289,7 @@ impl Site {
         let mut script = String::new();
         for (ip, underlay, is_ipv6) in [
             ("ip -4", "203.0.113.0/24 10.99.0.0/24 192.168.0.0/16", false),
-            ("ip -6", "3fff:99::/64 fd99::/64", true),
+            ("ip -6", "3fff:99::/64 fd99::/64 fd97::/16", true),
         ] {
             let others = self.lan.map(Network::Lan).into_iter().chain([Network::Internet]);
             let others: String = others.map(|it| it.cidr(0, is_ipv6) + " ").collect();

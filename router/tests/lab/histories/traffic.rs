@@ -336,10 +336,15 @@ impl Traffic {
 
     /// Returns the source and the destination of a flow, as an operator names them.
     pub(super) fn ends_in_mesh(&self, flow: Flow, model: &Model) -> (IpAddr, SocketAddr) {
-        (
-            self.source(flow, if model.has_alias(flow) { Source::Alias } else { Source::Own }),
-            self.server(flow),
-        )
+        let source = if model.has_alias(flow) { Source::Alias } else { Source::Own };
+        let mut server = self.server(flow);
+        if let Target::Port(host) = flow.to
+            && model.mesh.is_in_cloud(host)
+        {
+            let inside = weft_lab::Nat::inner_address(host, flow.is_ipv6);
+            server.set_ip(inside.parse().expect("an address"));
+        }
+        (self.source(flow, source), server)
     }
 
     /// Replaces the streams and connections that a host may now track as if the server had opened them. A later policy

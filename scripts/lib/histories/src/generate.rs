@@ -63,6 +63,13 @@ impl Dice {
         Mesh { priority, metered_spare, lossy, ephemeral: ephemeral && !mesh.locked, ..mesh }
     }
 
+    /// Adds the kinds of the hosts that are not plain servers.
+    fn with_hosts(&mut self, mesh: Mesh) -> Mesh {
+        let [cloud_hub, cloud_spare, second_vpn] =
+            [45, 45, 45].map(|it| self.percent(it) && !mesh.trusted);
+        Mesh { cloud_hub, cloud_spare, second_vpn, ..mesh }
+    }
+
     fn damage(&mut self) -> Damage {
         let all = [
             Damage::SavedRules,
@@ -194,6 +201,7 @@ impl History {
             targets,
             ..dice.mesh()
         };
+        let mesh = Dice::new(seed.rotate_left(56)).with_hosts(mesh);
         let mut model = Model::new(Dice::new(seed.rotate_left(48)).with_ranks(mesh));
         let (mut steps, mut count) = (Vec::new(), 0);
         while count < length {

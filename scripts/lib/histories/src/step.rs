@@ -14,11 +14,17 @@ pub struct Mesh {
     pub nat: bool,
     /// Whether the router of that NAT also blocks Weft's UDP.
     pub tcp_only: bool,
+    /// Whether h1 is behind the 1:1 NAT of a cloud, and announces its public address. Only real hosts play this.
+    pub cloud_hub: bool,
+    /// Whether the spare is behind such a NAT, and announces nothing. Only real hosts play this.
+    pub cloud_spare: bool,
+    /// Whether a slow VPN with private addresses links h2 and the spare too. Only real hosts play this.
+    pub second_vpn: bool,
     /// Whether the edge is metered.
     pub metered: bool,
     /// Whether the edge has a slow line, and the mesh many policies that select no Pod.
     pub slow_line: bool,
-    /// Whether all hosts but the edge trust the network between them.
+    /// Whether all hosts but the edge trust the network between them. It is then a LAN instead of the Internet.
     pub trusted: bool,
     /// Whether Pods have IPv6 addresses too.
     pub dual_stack: bool,
@@ -54,6 +60,11 @@ impl Mesh {
     /// Returns for each address family whether it is IPv6.
     pub fn families(self) -> impl Iterator<Item = bool> {
         [false].into_iter().chain(self.dual_stack.then_some(true))
+    }
+
+    /// Returns whether a host is behind a 1:1 NAT.
+    pub fn is_in_cloud(self, host: Host) -> bool {
+        self.cloud_hub && host == 1 || self.cloud_spare && host == SPARE
     }
 
     /// Returns whether a host is metered.

@@ -26,6 +26,13 @@ pub enum Nat {
     None,
 }
 
+impl Nat {
+    /// Returns the address that a host has behind its router.
+    pub fn inner_address(host: usize, is_ipv6: bool) -> String {
+        if is_ipv6 { format!("fd97:{host}::2") } else { format!("192.168.{host}.2") }
+    }
+}
+
 impl FromStr for Nat {
     type Err = anyhow::Error;
 
