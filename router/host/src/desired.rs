@@ -25,6 +25,7 @@ use crate::networks::{NetworkRoutes, guard_range};
 use crate::pod_ports::Ports;
 use crate::policy::OptionalTables;
 use crate::repairs::Repairs;
+use crate::spare_router::SpareRouter;
 use crate::sysctl::is_rp_filter_strict;
 use crate::tables::ROUTE_END;
 use crate::{Bridge, HostError, addresses, is_own_port};
@@ -72,6 +73,7 @@ pub struct DesiredHost {
     /// The state of forwarding after the last round, and the host's switches for it at the last check.
     forwarding: Forwarding,
     switches: [Option<i64>; 2],
+    spare_router: SpareRouter,
     /// Whether the sysctls of an interface may have changed since the last round.
     has_new_sysctls: bool,
     /// Whether the bridge has lacked the options for connection tracking, and its flows have not been adapted since.
@@ -116,6 +118,7 @@ impl DesiredHost {
             is_strict: false,
             forwarding: Forwarding::default(),
             switches: forwarding::switches(),
+            spare_router: SpareRouter::default(),
             has_new_sysctls: false,
             was_unfiltered: false,
             awaits_tables: false,
@@ -267,6 +270,9 @@ impl DesiredHost {
             if let Some(token) = self.host_token.take() {
                 events.push(HostEvent::Configured { token, result });
             }
+        }
+        if self.forwarding.routers.ipv6.is_some() {
+            self.spare_router.check(self.bridge.handle()).await;
         }
         let ports = self.ports.reconcile(&self.bridge, &mut self.repairs).await;
         let news = self.ports.take_news();

@@ -57,6 +57,7 @@ mod route_watch;
 mod routes;
 mod routing;
 pub mod sandbox;
+mod spare_router;
 mod sysctl;
 mod tables;
 mod tc;

@@ -9,9 +9,7 @@ use ipnet::IpNet;
 use netlink_packet_route::RouteNetlinkMessage as Message;
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, AddressScope};
 use netlink_packet_route::link::{InfoKind, LinkFlags, LinkInfo, LinkMessage};
-use netlink_packet_route::route::{
-    RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteType,
-};
+use netlink_packet_route::route::{RouteFlags, RouteHeader, RouteMessage, RouteType};
 use rtnetlink::packet_core::{Nla, NlasIterator};
 use rtnetlink::{Handle, MulticastGroup};
 use tokio::sync::{mpsc, oneshot};
@@ -23,7 +21,7 @@ use weft_wiring::messages::{LOOPBACK, destination, device, gateway, infos_of, is
 use crate::changes::Notifications;
 use crate::foreign_rules::{ForeignRule, all_rules, is_own};
 use crate::netfilter::netlink::ip_from;
-use crate::routes::{NETWORK_PREFIX, is_announcement, is_used};
+use crate::routes::{NETWORK_PREFIX, is_announcement, is_used, metric};
 use crate::{HostError, connect, dump, link, link_at};
 
 /// The time in which changes are collected, and the least time between two reports.
@@ -262,12 +260,8 @@ async fn survey(
 fn default_route(route: &RouteMessage) -> Option<(bool, bool, u32, u32)> {
     let to = destination(route)
         .filter(|to| to.prefix_len() == 0 && !route.header.flags.contains(RouteFlags::Linkdown))?;
-    let metric = route.attributes.iter().find_map(|attribute| match attribute {
-        RouteAttribute::Priority(metric) => Some(*metric),
-        _ => None,
-    });
     let is_in_other_table = route.header.table != RouteHeader::RT_TABLE_MAIN;
-    Some((is_in_other_table, to.addr().is_ipv6(), metric.unwrap_or(0), device(route)?))
+    Some((is_in_other_table, to.addr().is_ipv6(), metric(route), device(route)?))
 }
 
 /// Returns an address with its prefix, unless it is link-local.

@@ -3,7 +3,9 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use netlink_packet_route::route::{RouteHeader, RouteMessage, RouteProtocol, RouteType};
+use netlink_packet_route::route::{
+    RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteType,
+};
 use rtnetlink::Handle;
 use weft_api::diagnosis::{Diagnosis, Fix};
 use weft_layout::ROUTER;
@@ -142,6 +144,14 @@ pub(crate) fn is_announcement(route: &RouteMessage) -> bool {
 /// Returns whether a route of other software leads packets to all destinations, or to a half of them, out of the host.
 pub(crate) fn is_default(route: &RouteMessage) -> bool {
     is_used(route) && route.header.destination_prefix_length < NETWORK_PREFIX
+}
+
+pub(crate) fn metric(route: &RouteMessage) -> u32 {
+    let metric = route.attributes.iter().find_map(|attribute| match attribute {
+        RouteAttribute::Priority(metric) => Some(*metric),
+        _ => None,
+    });
+    metric.unwrap_or(0)
 }
 
 pub(crate) fn is_used(route: &RouteMessage) -> bool {

@@ -144,7 +144,7 @@ pub(crate) fn get_route(
 }
 
 /// Returns whether the kernel is still trying to resolve a neighbour, or has given up.
-fn is_silent(socket: &Socket, address: IpAddr, interface: u32) -> bool {
+pub(crate) fn is_silent(socket: &Socket, address: IpAddr, interface: u32) -> bool {
     let state = neighbour(socket, address, interface).map(|it| it.header.state);
     matches!(state, Some(NeighbourState::Incomplete | NeighbourState::Failed))
 }

@@ -106,6 +106,7 @@ mod restart;
 mod rights;
 mod rings;
 mod rotate;
+mod routers;
 mod routes;
 mod runtimes;
 mod sandbox;

@@ -20,6 +20,8 @@ use crate::netfilter::content::addresses;
 use crate::netfilter::netlink::Netfilter;
 use crate::tables::evidence::{SETS, is_internet};
 
+pub(crate) use neighbours::solicit;
+
 /// The number of pings within a check. One lost packet must not count as a failure.
 const PINGS: u32 = 3;
 

@@ -88,7 +88,7 @@ fn rank(state: NeighbourState) -> Option<u8> {
 }
 
 /// Has the kernel ask a machine. Returns whether it does.
-fn solicit(socket: &Socket, address: IpAddr, interface: u32) -> bool {
+pub(crate) fn solicit(socket: &Socket, address: IpAddr, interface: u32) -> bool {
     let mut request = neighbour_request(address, interface);
     let entry = neighbour(socket, address, interface);
     // The kernel would drop such a flag of other software.

@@ -12,6 +12,7 @@ use weft_wiring::messages::{LOOPBACK, destination, device, gateway, ignoring};
 
 use super::numbers::Numbers;
 use super::{GUARD_SOURCE, PROTOCOL};
+use crate::spare_router::is_to_spare;
 use crate::{Bridge, HostError, dump};
 
 /// The metric of guards. Every other route to the same destination overrules them.
@@ -72,11 +73,13 @@ impl Entry {
     }
 }
 
-/// Returns all routes with Weft's protocol.
+/// Returns all routes with Weft's protocol, except that through a spare router.
 pub(super) async fn guards() -> Result<Vec<RouteMessage>, HostError> {
     let (filter, mut found) = (dump::Filter::Protocol(PROTOCOL), Vec::new());
     dump::routes(filter, |route| {
-        found.extend(Some(route).filter(|it| it.header.protocol == PROTOCOL.into()))
+        found.extend(
+            Some(route).filter(|it| it.header.protocol == PROTOCOL.into() && !is_to_spare(it)),
+        )
     })
     .await?;
     Ok(found)
