@@ -53,6 +53,11 @@ pub(crate) fn switches() -> [Option<i64>; 2] {
     [IPV4, IPV6].map(|path| watch(path).ok())
 }
 
+/// Returns whether only Weft has enabled IPv6 forwarding.
+pub(crate) fn is_ipv6_confined() -> bool {
+    read(Path::new(IPV6)).is_ok_and(|it| it == OWN)
+}
+
 fn is_off(value: &str) -> bool {
     value == "0" || value == OWN
 }
@@ -159,9 +164,7 @@ pub(crate) fn restore(addresses: &[IpNet], bridge: &str) -> Result<(), HostError
                 .or_else(|error| if path.exists() { Err(error) } else { Ok(()) })?;
         }
     }
-    if !addresses.iter().any(|it| it.addr().is_ipv6())
-        && read(Path::new(IPV6)).is_ok_and(|it| it == OWN)
-    {
+    if !addresses.iter().any(|it| it.addr().is_ipv6()) && is_ipv6_confined() {
         set_ipv6("0", bridge).map_err(|error| crate::sysctl::failed(Path::new(IPV6), error))?;
     }
     Ok(())

@@ -41,6 +41,7 @@ pub mod examine;
 mod firewall;
 mod foreign_rules;
 mod forwarding;
+mod frr;
 mod interface;
 mod kernel_paths;
 mod latches;

@@ -24,6 +24,7 @@ use super::{Options, PolicyError};
 use crate::Kept;
 use crate::firewall::dropped::Dropped;
 use crate::firewall::passage::{Passage, TestPort};
+use crate::frr::Frr;
 use crate::neighbour_table::NeighbourTable;
 use crate::netfilter::conntrack::Usage;
 use crate::netfilter::monitor::Seen;
@@ -45,6 +46,7 @@ pub(super) struct Worker {
     passage: Passage,
     dropped: Dropped,
     neighbours: NeighbourTable,
+    frr: Frr,
     events: events::Sender<PolicyEvent>,
     observations: events::Sender<HostEvent>,
     /// The state that the log of drops takes the names of Pods from.
@@ -84,6 +86,7 @@ impl Worker {
             passage: Passage::new(&options.bridge, &options.ranges, port),
             dropped: Dropped::default(),
             neighbours: NeighbourTable::default(),
+            frr: Frr::default(),
             kernel: Kernel::new(options, log),
             events,
             observations,
@@ -274,6 +277,7 @@ impl Worker {
         let notes = self.dropped.check(&mut self.netlink, self.kernel.bridge());
         let mut warnings = Warnings { failure, firewall, others: self.neighbours.check(), notes };
         warnings.others.extend(self.kernel.limits().map(|why| Code::HostLimited.with(why)));
+        warnings.others.extend(Code::HostLimited.each(self.frr.check(&mut self.netlink)));
         if let Some((problem, left)) = &mut self.warning
             && *left > 0
         {

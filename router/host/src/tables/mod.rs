@@ -32,5 +32,5 @@ pub(crate) use plain_routes::{
 };
 pub(crate) use published::{port_maps, protocol};
 pub(crate) use queries::add_dns_port;
-pub(crate) use transit::add_transit;
+pub(crate) use transit::{add_transit, refused_ipv6_packets};
 pub(crate) use vxlan::{NOBODY, NumberedRange, Sender, VXLAN_ID, vxlan};

@@ -1,10 +1,12 @@
 //! The rules that drop the packets which the host forwards only because Weft has enabled forwarding.
 
-use weft_layout::rules::FamilyWords;
+use weft_layout::rules::{FamilyWords, NAT, POLICIES};
 use weft_policy::nft::{BASE, Key, Ruleset, Stage, Table};
 
 use super::masquerade::leaving;
 use crate::forwarding::Routers;
+use crate::netfilter::compare::counters;
+use crate::netfilter::netlink::Netfilter;
 
 const TRANSIT: &str = "transit";
 
@@ -61,4 +63,9 @@ fn add_chain<R: From<String>>(
             [format!("meta nfproto {nfproto} iifname != @routers_{ip} counter drop")],
         );
     }
+}
+
+/// Returns the number of packets that the last rules of these chains have dropped. While Weft confines IPv6, they are for that.
+pub(crate) fn refused_ipv6_packets(netlink: &mut Netfilter) -> u64 {
+    [POLICIES, NAT].iter().filter_map(|table| counters(netlink, table, TRANSIT).ok()?.pop()).sum()
 }
