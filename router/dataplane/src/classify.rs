@@ -153,6 +153,7 @@ fn answer(hop: Hop, answer: Action) -> Result<Action, DropReason> {
     }
 }
 
+#[inline(always)]
 fn check_not_from_peer(source: IpAddr, tables: &Tables) -> Result<(), DropReason> {
     match tables.hop(ring_address(source)) {
         Some(Hop::Peer(_) | Hop::Awaited(_)) => Err(DropReason::Spoofed),
@@ -168,7 +169,7 @@ fn is_shared(address: IpAddr, tables: &Tables) -> bool {
     tables.networks.gateways_to(address).is_some_and(|it| it.is_shared)
 }
 
-#[inline]
+#[inline(always)]
 fn forward_packet(
     frame: &[u8],
     mac: Mac,

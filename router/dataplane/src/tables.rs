@@ -360,6 +360,7 @@ impl Tables {
 
     /// Returns the destination of packets to `ip`, or `None` for addresses outside the mesh's ranges. Addresses in
     /// these ranges that have no route are [`Hop::Unreachable`].
+    #[inline]
     pub fn hop(&self, ip: IpAddr) -> Option<Hop> {
         match ip {
             IpAddr::V4(v4) => self.v4.get(v4.to_bits()),
