@@ -28,7 +28,7 @@ use crate::repairs::Repairs;
 use crate::spare_router::SpareRouter;
 use crate::sysctl::is_rp_filter_strict;
 use crate::tables::ROUTE_END;
-use crate::{Bridge, HostError, addresses, is_own_port};
+use crate::{Bridge, HostError, addresses, is_own_port, port_addresses};
 
 /// A request to the reconciler. A new part of the desired state replaces the earlier one of its kind.
 #[derive(Debug)]
@@ -84,6 +84,8 @@ pub struct DesiredHost {
     /// The error of the last update of these routes, if it failed.
     networks_failure: Option<Diagnosis>,
     ports: Ports,
+    /// Whether one of them may have got an address.
+    has_port_addresses: bool,
     disconnect: Option<(u64, Vec<DisconnectedPort>)>,
     pub(crate) kernel_paths: Option<KernelPaths>,
     /// Whether the bridge, the TAP, and the host's addresses and routes must be compared with the kernel.
@@ -125,6 +127,7 @@ impl DesiredHost {
             networks: NetworkRoutes::default(),
             networks_failure: None,
             ports: Ports::default(),
+            has_port_addresses: false,
             disconnect: None,
             kernel_paths: None,
             is_stale: false,
@@ -186,7 +189,10 @@ impl DesiredHost {
                     self.invalidate_devices();
                 }
             }
-            Change::Address(index) => self.is_stale |= index == self.bridge.index(),
+            Change::Address(index) => {
+                self.is_stale |= index == self.bridge.index();
+                self.has_port_addresses |= port_addresses::is_port(index, &self.repairs);
+            }
             Change::Entry { mac, port, is_deleted } => {
                 self.ports.invalidate_entry(mac, (!is_deleted).then_some(port));
                 self.kernel_paths.iter_mut().for_each(|it| it.notice_entry(mac, port, is_deleted));
@@ -203,6 +209,7 @@ impl DesiredHost {
     pub(crate) fn invalidate_all(&mut self) {
         self.invalidate_devices();
         self.ports.invalidate_all(false);
+        self.has_port_addresses = true;
     }
 
     /// Marks everything as stale, except the ports of Pods.
@@ -231,6 +238,7 @@ impl DesiredHost {
         self.is_stale
             || self.disconnect.is_some()
             || self.ports.is_stale()
+            || self.has_port_addresses
             || self.kernel_paths.as_ref().is_some_and(KernelPaths::is_stale)
     }
 
@@ -274,7 +282,12 @@ impl DesiredHost {
         if self.forwarding.routers.ipv6.is_some() {
             self.spare_router.check(self.bridge.handle()).await;
         }
-        let ports = self.ports.reconcile(&self.bridge, &mut self.repairs).await;
+        let mut ports = self.ports.reconcile(&self.bridge, &mut self.repairs).await;
+        if self.has_port_addresses {
+            let removed = port_addresses::remove(self.bridge.handle(), &mut self.repairs).await;
+            self.has_port_addresses = removed.is_err();
+            ports = ports.and(removed);
+        }
         let news = self.ports.take_news();
         let new_ports = news.iter().map(|(name, _)| name.clone()).collect();
         events.extend((!news.is_empty()).then_some(HostEvent::Ports(news)));

@@ -52,6 +52,7 @@ mod networks;
 mod orphans;
 mod pod_ports;
 pub mod policy;
+mod port_addresses;
 mod reconciler;
 mod repairs;
 mod route_watch;

@@ -206,3 +206,20 @@ fn pods_have_addresses_and_names_in_an_unprivileged_container() {
     );
     assert!(outcome.code == 0 && outcome.stdout.contains("no problems"), "{outcome:?}");
 }
+
+#[test]
+fn port_of_a_pod_loses_the_address_and_routes_from_dhcpcd() {
+    let lab = Lab::single("dhcpcd", &[]);
+    lab.pod(1, "a");
+    let configure = "port=$(ls /proc/sys/net/ipv4/conf | grep ^wv); ip address replace 169.254.2.99/16 dev $port";
+    lab.shell(1, "ip address add 169.254.7.7/32 dev eth0");
+    // A new port is left alone for a moment.
+    crate::waits::await_text("as from dhcpcd", || {
+        lab.shell(1, configure) + &lab.weft(1, &["status"]).stdout
+    });
+    eventually("no route to the port", PATIENCE, || {
+        let routes = lab.shell(1, "ip route");
+        (!routes.contains("169.254.2.99")).then_some(()).ok_or(routes)
+    });
+    assert!(lab.shell(1, "ip address show eth0").contains("169.254.7.7"));
+}
