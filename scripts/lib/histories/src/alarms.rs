@@ -1,7 +1,7 @@
 //! The problems that `weft status` may report in a settled mesh.
 
 use crate::Model;
-use crate::world::Host;
+use crate::world::{Host, lan_of};
 
 impl Model {
     /// Returns whether the history has given a host of a healthy mesh the cause of the problem with this code.
@@ -20,6 +20,11 @@ impl Model {
                 .exit
                 .iter()
                 .any(|exit| !exit.via.iter().any(|node| self.members.contains(node))),
+            // The hosts of a LAN meet only on the Internet, just like those of two sites with the same addresses.
+            "network-ignored" => {
+                let mut others = self.orders.routes.keys().filter(|gateway| **gateway != host);
+                !self.mesh.trusted && others.any(|gateway| lan_of(*gateway) == lan_of(host))
+            }
             _ => false,
         }
     }
