@@ -172,7 +172,7 @@ impl Pending<'_> {
             && self.len + content <= MAX_LEN;
         let equal = |from: usize, to: usize| own.get(from..to) == frame.get(from..to);
         // The most frequent difference, another flow, is checked first.
-        if !fits || !equal(l4, l4 + 4) || vnet != own_vnet {
+        if !fits || word32(frame, l4)? != word32(own, l4)? || vnet != own_vnet {
             return None;
         }
         let ip_len =
@@ -208,7 +208,7 @@ impl Pending<'_> {
                 let continues = word32(frame, l4 + 4)? == sequence
                     && equal(l4 + 8, l4 + 13)
                     && flags & !LAST_ONLY == own_flags & !FIRST_ONLY
-                    && equal(l4 + 14, l4 + 16)
+                    && word16(frame, l4 + 14)? == word16(own, l4 + 14)?
                     && equal(l4 + 18, payload);
                 continues.then_some(flags & LAST_ONLY)
             }

@@ -73,6 +73,7 @@ impl Segment<'_> {
 
 /// Changes the headers of a frame of `old` bytes into those of a frame of `new` bytes whose IPv4 identification is
 /// higher by `step`. This updates all lengths, the IPv4 header checksum and the partial transport checksum.
+#[inline(always)]
 pub(super) fn rewrite(
     headers: &mut [u8],
     layout: &Layout,
