@@ -280,7 +280,7 @@ pub struct Config {
     /// Transport for data packets: udp, quic, tcp or auto
     ///
     /// With quic, they travel inside the control connection, which is slower. With auto, this
-    /// happens only to peers that udp does not reach. With tcp, they use UDP only if no node with --tcp-listen leads to their peer.
+    /// happens only to peers that udp does not reach. With tcp, they use UDP only in a LAN, or if no node with --tcp-listen leads to their peer.
     #[arg(long, help_heading = PATHS, value_name = "TRANSPORT", default_value = "auto")]
     #[arg(value_parser = value::transport())]
     pub tunnel: Transport,

@@ -104,3 +104,22 @@ fn node_with_tcp_only_uses_udp_until_there_is_a_listener() {
     lab.await_ping(2, "a", &address);
     lab.await_status(2, "no problems", |status| status["problems"] == serde_json::json!([]));
 }
+
+#[test]
+fn node_with_tcp_only_reaches_a_neighbour_in_its_lan_directly() {
+    let lab = Lab::up("tcplan", 3);
+    connect_privately(&lab);
+    lab.launch(3, &["--ipalloc-init", "founder", "--tcp-listen", "443"]);
+    lab.launch(1, &["h3"]);
+    lab.launch(2, &["https://203.0.113.3", "--tunnel", "tcp"]);
+    let [address, _] = [1, 2].map(|host| lab.pod(host, "a"));
+    let _pings = crate::paths::pings(&lab, 2, "a", &address);
+    eventually("UDP in the LAN, and TCP beyond it", PATIENCE, || {
+        let [near, back, far] =
+            [connection(&lab, 2, 1)?, connection(&lab, 1, 2)?, connection(&lab, 2, 3)?];
+        let is_local = [&near, &back]
+            .iter()
+            .all(|row| row["path"] == "direct" && row["address"].to_string().contains("172.31.0."));
+        (is_local && far["transport"] == "tcp").then_some(()).ok_or(format!("{near} {back} {far}"))
+    });
+}

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use ipnet::IpNet;
 use weft_api::diagnosis::{Diagnosis, few};
 use weft_crypto::PeerName;
 use weft_forwarding::{Avoid, Avoided, Path, Transport};
@@ -10,7 +10,7 @@ use weft_forwarding::{Avoid, Avoided, Path, Transport};
 use super::{Mesh, PeerPaths};
 
 impl Mesh {
-    /// Returns the networks and addresses that the setting `avoid` stands for at present.
+    /// Returns the networks and addresses that these settings stand for at present.
     pub(super) fn avoided_by_name(&self) -> Avoided {
         let (host, mut networks) = (self.network(), Vec::new());
         for entry in &self.settings.avoid {
@@ -25,15 +25,13 @@ impl Mesh {
                 }
             }
         }
-        Avoided { networks, has_direct: false }
+        // Through a distant listener, the packets for a neighbour would cross the uplink twice.
+        let udp_only_to = (self.settings.tunnel == Transport::Tcp).then(|| host.lans.clone());
+        Avoided { networks, udp_only_to, has_direct: false }
     }
 
     fn avoided_with(&self, paths: &PeerPaths) -> Avoided {
-        let networks = match self.settings.tunnel {
-            Transport::Tcp => vec![Ipv4Net::default().into(), Ipv6Net::default().into()],
-            Transport::Auto | Transport::Udp | Transport::Quic => self.avoided_by_name().networks,
-        };
-        Avoided { networks, has_direct: paths.avoids_direct() }
+        Avoided { has_direct: paths.avoids_direct(), ..self.avoided_by_name() }
     }
 
     /// Returns the paths on which the probes of a peer get no reply.

@@ -14,9 +14,9 @@ const SEARCH_TIME: Duration = Duration::from_secs(6);
 
 #[derive(Debug, Default)]
 pub(super) struct Resort {
-    /// Whether the settings exclude any path, the direct one, and the stream.
+    /// Whether the settings exclude any path, the direct one if there is one, and the stream.
     has_limits: bool,
-    avoids_direct: bool,
+    avoids_direct: Option<bool>,
     avoids_stream: bool,
     /// Whether avoided paths are probed, or else the time from which they will be.
     is_taken: bool,
@@ -25,7 +25,7 @@ pub(super) struct Resort {
 
 impl PeerPaths {
     pub(crate) fn avoids_direct(&self) -> bool {
-        self.resort.avoids_direct || self.config.transport == Transport::Tcp
+        self.resort.avoids_direct.unwrap_or(self.config.transport == Transport::Tcp)
     }
 
     /// Returns whether only avoided paths are left.
@@ -52,7 +52,7 @@ impl PeerPaths {
         })
     }
 
-    /// Handles the setting `avoid`. `source` returns the address from which the host sends to another. Returns whether
+    /// Handles the settings. `source` returns the address from which the host sends to another. Returns whether
     /// anything has changed.
     pub(in crate::mesh::paths) fn handle_avoided(
         &mut self,
@@ -60,13 +60,14 @@ impl PeerPaths {
         mut source: impl FnMut(IpAddr) -> Option<IpAddr>,
         now: Time,
     ) -> bool {
-        let [direct, stream] = [self.pair(), self.stream().map(|(stream, _)| stream.remote.into())]
-            .map(|pair| pair.is_some_and(|pair| avoided.covers(&Path::Direct(pair), &mut source)));
-        let has_limits = !avoided.networks.is_empty() || self.config.transport == Transport::Tcp;
-        let has_changed =
-            (self.resort.has_limits, self.resort.avoids_direct) != (has_limits, direct);
-        self.resort =
-            Resort { has_limits, avoids_direct: direct, avoids_stream: stream, ..self.resort };
+        let avoids_direct =
+            self.pair().map(|pair| avoided.covers(&Path::Direct(pair), &mut source));
+        let avoids_stream =
+            self.stream().is_some_and(|(it, _)| avoided.has_end_of(it.remote.into(), &mut source));
+        let (has_limits, before) =
+            (avoided.has_limits(), (self.resort.has_limits, self.avoids_direct()));
+        self.resort = Resort { has_limits, avoids_direct, avoids_stream, ..self.resort };
+        let has_changed = before != (has_limits, self.avoids_direct());
         if has_changed {
             self.events.push(PathEvent::TablesChanged);
             self.update(now);
