@@ -45,9 +45,22 @@ fn site_reaches_the_machines_behind_a_one_to_one_nat() {
         1,
         "the setting announce names 203.0.113.77, but other nodes see this one at 203.0.113.1",
     );
+    assert_eq!(addresses_in_token(&lab)[..2], ["203.0.113.77:6783", "203.0.113.1:6783"]);
+
+    lab.ok(["kill", "1"]);
+    lab.launch(1, &["h3", "--announce", "203.0.113.1:7000"]);
+    eventually("a token with both ports", PATIENCE, || {
+        let peers = addresses_in_token(&lab);
+        let has_both =
+            peers.starts_with(&["203.0.113.1:7000", "203.0.113.1:6783"].map(String::from));
+        has_both.then_some(()).ok_or(format!("{peers:?}"))
+    });
+}
+
+fn addresses_in_token(lab: &Lab) -> Vec<String> {
     let line = lab.weft_ok(1, &["token", "new"], "");
     let token = weft_crypto::JoinToken::parse(line.split_whitespace().last().expect("a token"));
-    assert_eq!(token.expect("it is valid").peers[..2], ["203.0.113.77:6783", "203.0.113.1:6783"]);
+    token.expect("it is valid").peers
 }
 
 /// Connects h1 and h2 by a second interface, `private`.

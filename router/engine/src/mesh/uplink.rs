@@ -158,11 +158,7 @@ impl Mesh {
         // Only a forwarded port admits a stranger, and that is usually the node's own.
         let seen = best.map(|(seen, _)| SocketAddr::new(seen.ip(), self.settings.port));
         let named = &self.settings.announce;
-        named
-            .iter()
-            .copied()
-            .chain(seen.filter(|seen| named.iter().all(|own| own.ip() != seen.ip())))
-            .collect()
+        named.iter().copied().chain(seen.filter(|seen| !named.contains(seen))).collect()
     }
 
     /// Returns a warning if the nodes beyond a NAT or on the Internet see this one only at other addresses than the named ones.
