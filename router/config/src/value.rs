@@ -161,9 +161,7 @@ pub(super) fn avoid(text: &str) -> Result<Avoid, String> {
     if text.contains('/') {
         return network(text).map(Avoid::Network);
     }
-    let name = text
-        .parse::<Interface>()
-        .map_err(|why| format!("must be a network or an interface, whose name {why}"))?;
+    let name = text.parse::<Interface>().map_err(|why| format!("is no network, so it {why}"))?;
     Ok(Avoid::Interface(name.into()))
 }
 

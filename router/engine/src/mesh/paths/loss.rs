@@ -124,7 +124,8 @@ impl Mesh {
             texts = vec![format!("{}; so were packets to {}", texts[0], few(&names[1..]))];
         }
         let fix = "look for a rate limit, a filter or a faulty NIC on that path";
-        texts.into_iter().map(|text| Diagnosis::new(text).advise(fix)).collect()
+        let bypass = "if the provider throttles UDP, set tunnel = \"tcp\"";
+        texts.into_iter().map(|text| Diagnosis::new(text).advise(fix).advise(bypass)).collect()
     }
 }
 
