@@ -31,10 +31,10 @@ impl Frr {
         self.is_affected = (has_grown || self.is_affected) && is_running();
         let cause = "weft drops IPv6 packets between this host's other networks, because FRR has not enabled forwarding itself";
         let fix = Fix::with(
-            "if the host is a router, say so in /etc/sysctl.d, and now",
+            "enable it in /etc/sysctl.d, and at once",
             "sysctl -w net.ipv6.conf.all.forwarding=1",
         );
-        self.is_affected.then(|| Diagnosis::new(cause).fix(fix))
+        self.is_affected.then(|| Diagnosis::new(cause).fix(fix.only_if("the host is a router")))
     }
 }
 
