@@ -11,6 +11,7 @@
 //! | `interface`, `repairs` | compares and corrects one interface; tells damage from a first set-up, and backs off |
 //! | `bridge`, `pod_ports`, `disconnect` | the bridge and the TAP; the ports of Pods |
 //! | `addresses`, `forwarding`, `announce`, `sysctl` | the host's addresses; forwarding for Pods alone; routes for routing daemons |
+//! | `spare_router`, `frr`, `port_addresses` | the side effects of IPv6 forwarding; the addresses that dhcpcd gives to ports |
 //! | [`bridge_filter`] | the kernel module that lets nftables see bridged packets |
 //! | `kernel_paths` | VXLAN and plain routes |
 //! | `routes`, `route_watch`, `foreign_rules` | the routes and routing rules of other software |

@@ -67,7 +67,7 @@ impl SpareRouter {
         self.silent = earlier_spare.and(earlier).or_else(in_use);
         self.silent
             .take_if(|(address, interface)| !is_silent(&socket, (*address).into(), *interface));
-        // At first sight, a living router may not have answered yet.
+        // A router counts as dead at the second check, because its answer may still be on the way at the first.
         let Some(dead) = self.silent.filter(|it| earlier == Some(*it)) else { return };
         match go_round(handle, &socket, dead).await {
             Ok(spare) => self.spare = spare,

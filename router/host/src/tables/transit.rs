@@ -65,7 +65,7 @@ fn add_chain<R: From<String>>(
     }
 }
 
-/// Returns the number of packets that the last rules of these chains have dropped. While Weft confines IPv6, they are for that.
+/// Returns the number of IPv6 packets that were dropped. Call it only while Weft confines IPv6: then that rule is the last of each chain.
 pub(crate) fn refused_ipv6_packets(netlink: &mut Netfilter) -> u64 {
     [POLICIES, NAT].iter().filter_map(|table| counters(netlink, table, TRANSIT).ok()?.pop()).sum()
 }
