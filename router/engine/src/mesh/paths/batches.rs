@@ -1,7 +1,8 @@
 //! Notices a direct path that loses batches of datagrams, but carries single ones.
 //!
 //! Some cards, drivers and hypervisors damage the messages that they should split, without an error. When the peer misses
-//! data, a batch of probes follows. If that is lost too, batches and single probes of the same length take turns.
+//! data, a batch of probes follows. If that is lost too, batches take turns with the same probes, sent one by one.
+//! All of those must arrive, because a full queue may have room for a part of a batch.
 
 use std::time::Duration;
 
@@ -12,12 +13,15 @@ use weft_gossip::Time;
 use super::PeerPaths;
 use crate::mesh::Mesh;
 
-/// The number of single probes that must arrive while no batch does, and the most probes of both kinds in a test. At any
+/// The number of probes in a round: a batch, and its two datagrams one by one.
+const ROUND: usize = 3;
+
+/// The number of rounds whose single probes must arrive while no batch does, and the most rounds in a test. At any
 /// rate of random loss, fewer than one test in 10,000 ends wrongly.
 const WITNESSES: usize = 10;
-const MAX_PROBES: usize = 28;
+const MAX_ROUNDS: usize = 14;
 
-/// The least time between two probes.
+/// The least time between a batch and single probes.
 const INTERVAL: Duration = Duration::from_millis(150);
 
 /// The pause after a test if the peer misses a tenth of the data, and otherwise.
@@ -29,9 +33,8 @@ const RECENT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 struct Test {
-    /// The tokens so far. Batches have the even positions.
-    tokens: Vec<u32>,
-    witnesses: usize,
+    /// The tokens so far, or `None` after their replies.
+    tokens: Vec<Option<u32>>,
     due: Time,
 }
 
@@ -79,22 +82,28 @@ impl Batches {
         reply_time: Duration,
         now: Time,
     ) -> Option<ProbeKind> {
-        let most = if self.are_lost { 1 } else { MAX_PROBES };
+        let most = if self.are_lost { 1 } else { MAX_ROUNDS * ROUND };
         self.test.take_if(|test| test.due <= now && test.tokens.len() >= most);
         let test = self.test.as_mut().filter(|test| test.due <= now)?;
-        test.tokens.push(token);
-        let must_wait = [1, most].contains(&test.tokens.len());
-        test.due = now + INTERVAL.max(if must_wait { reply_time } else { reply_time / 4 });
-        Some(if test.tokens.len() % 2 == 1 { ProbeKind::Batch(len) } else { ProbeKind::Mtu(len) })
+        let place = test.tokens.len() % ROUND;
+        test.tokens.push(Some(token));
+        if place != 1 {
+            let must_wait = [1, most].contains(&test.tokens.len());
+            test.due = now + INTERVAL.max(if must_wait { reply_time } else { reply_time / 4 });
+        }
+        Some(if place == 0 { ProbeKind::Batch(len) } else { ProbeKind::Mtu(len) })
     }
 
     /// Handles a reply. Returns whether [`Self::are_lost`] has changed.
     pub(super) fn handle_reply(&mut self, token: u32) -> bool {
         let Some(test) = &mut self.test else { return false };
-        let Some(place) = test.tokens.iter().position(|sent| *sent == token) else { return false };
-        let is_single = place % 2 == 1;
-        test.witnesses += usize::from(is_single);
-        if is_single && test.witnesses < WITNESSES {
+        let Some(place) = test.tokens.iter().position(|sent| *sent == Some(token)) else {
+            return false;
+        };
+        test.tokens[place] = None;
+        let is_single = place % ROUND != 0;
+        let witnesses = test.tokens.chunks(ROUND).filter(|round| matches!(round, [_, None, None]));
+        if is_single && witnesses.count() < WITNESSES {
             return false;
         }
         self.test = None;

@@ -319,7 +319,7 @@ impl LargeMesh {
                 Report::Probe(peer, via, kind) => engine.mesh.handle_probe(peer, via, kind, now),
                 Report::Reply(peer, token) => {
                     engine.mesh.handle_probe_reply(peer, token, now);
-                    if let Some(&Transfer { sent, lost }) = transfers.get(&peer) {
+                    if let Some(&Transfer { sent, lost, .. }) = transfers.get(&peer) {
                         engine.mesh.handle_report(peer, sent.into(), lost, now);
                     }
                 }

@@ -13,6 +13,8 @@ const DEMAND: u32 = 1000;
 pub(super) struct Transfer {
     pub(super) sent: u32,
     pub(super) lost: u32,
+    /// The time of the last long probe beside it.
+    probed: Time,
 }
 
 impl LargeMesh {
@@ -54,10 +56,18 @@ impl LargeMesh {
         let way = self.underlay.way_of(path);
         let is_lost = way.loses_batches && matches!(kind, ProbeKind::Batch(_))
             || way.loss > 0 && 100.0 * self.underlay.chance() < way.loss.into();
-        let is_full = way.capacity.is_some()
-            && self.hosts[from].transfers.contains_key(&self.name(to))
-            && self.selected(from, to).as_ref() == Some(path);
-        (!is_lost).then(|| way.delay + Duration::from_millis(150) * u32::from(is_full))
+        let (peer, now) = (self.name(to), self.now);
+        let is_narrow = way.capacity.is_some() && self.selected(from, to).as_ref() == Some(path);
+        let Some(transfer) = self.hosts[from].transfers.get_mut(&peer).filter(|_| is_narrow) else {
+            return (!is_lost).then_some(way.delay);
+        };
+        // The full queue has room for one long datagram at a time.
+        let fits = match kind {
+            ProbeKind::Batch(_) => false,
+            ProbeKind::Mtu(_) => std::mem::replace(&mut transfer.probed, now) != now,
+            _ => true,
+        };
+        (fits && !is_lost).then(|| way.delay + Duration::from_millis(150))
     }
 }
 
@@ -82,13 +92,16 @@ fn batches_end_within_ten_seconds_of_their_loss_and_return_after_it() {
 }
 
 #[test]
-fn random_loss_does_not_end_batches() {
-    let mut mesh = LargeMesh::calm(2, Place::default());
-    mesh.start_transfer(0, 1);
-    mesh.underlay.ways.insert(0, Way { loss: 30, ..Way::default() });
-    for _ in 0..1000 {
-        mesh.run(1);
-        assert!(mesh.sends_batches(0, 1));
+fn random_loss_and_a_full_queue_do_not_end_batches() {
+    let sound = Way::default();
+    for way in [Way { loss: 30, ..sound }, Way { capacity: Some(20), data_loss: 15, ..sound }] {
+        let mut mesh = LargeMesh::calm(2, Place::default());
+        mesh.start_transfer(0, 1);
+        mesh.underlay.ways.insert(0, way);
+        for _ in 0..1000 {
+            mesh.run(1);
+            assert!(mesh.sends_batches(0, 1), "{way:?}");
+        }
     }
 }
 
