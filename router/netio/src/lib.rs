@@ -20,5 +20,6 @@ pub mod priority;
 pub mod processors;
 pub mod steer;
 pub mod tap;
+pub mod tcp;
 pub mod udp;
 pub mod wait;

@@ -6,17 +6,11 @@ use std::sync::atomic::Ordering;
 use futures_util::{SinkExt, StreamExt};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use socket2::SockRef;
-use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_websockets::{ClientBuilder, Error, Limits, Message, ServerBuilder, WebSocketStream};
 
 use crate::message::MAX_MESSAGE;
 use crate::{COUNTERS, Datagrams, Queue};
-
-/// The number of unsent bytes at which the socket stops being writable (`TCP_NOTSENT_LOWAT`). Further data
-/// waits in the [`Queue`].
-const NOT_SENT: u32 = 16 << 10;
 
 /// The maximum number of pings in a row. Their answers take memory until the other end reads them.
 const MAX_PINGS: u32 = 1000;
@@ -52,12 +46,6 @@ impl From<Error> for Ended {
             error => Self::Invalid(error.to_string()),
         }
     }
-}
-
-/// Sets the options that keep the delay short. A stream works without them.
-pub(crate) fn tune(socket: &TcpStream) {
-    let _ = socket.set_nodelay(true);
-    let _ = SockRef::from(socket).set_tcp_notsent_lowat(NOT_SENT);
 }
 
 fn limits() -> Limits {

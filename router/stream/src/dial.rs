@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 use weft_config::{PeerAddr, Proxy};
 use weft_diagnosis::Diagnosis;
 
-use crate::connection::tune;
+use crate::tcp::Tcp;
 use crate::{COUNTERS, Connection, accept_value, tls};
 
 /// The time for one address to accept the connection, and for all of a dial.
@@ -78,7 +78,7 @@ impl Dial {
         let attempt = async {
             let Some(proxy) = proxy else {
                 let (socket, remote) = connect(&self.url, &self.is_allowed).await?;
-                return self.upgrade(socket, remote).await;
+                return self.upgrade(Tcp::new(socket), remote).await;
             };
             if self.url.host.parse().is_ok_and(|address| !(self.is_allowed)(address)) {
                 return Err(forbidden(&self.url));
@@ -86,7 +86,7 @@ impl Dial {
             let connected = connect(&proxy.address, &|_| true).await;
             let (socket, remote) =
                 connected.map_err(|error| error.context("cannot reach the proxy"))?;
-            self.upgrade(self.tunnel(socket, proxy).await?, remote).await
+            self.upgrade(self.tunnel(Tcp::new(socket), proxy).await?, remote).await
         };
         let via = proxy.map(|it| format!(" through the proxy {}", it.address)).unwrap_or_default();
         let late = |_| {
@@ -101,7 +101,7 @@ impl Dial {
     /// Asks a proxy for a connection to the listener.
     async fn tunnel(
         &self,
-        socket: TcpStream,
+        socket: Tcp,
         proxy: &Proxy,
     ) -> Result<impl AsyncRead + AsyncWrite + Send + Unpin + use<>, Diagnosis> {
         let (to, name) = (self.url.authority(), &proxy.address);
@@ -284,7 +284,7 @@ async fn connect_to(address: SocketAddr) -> io::Result<TcpStream> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     // Only root may set the mark, and only a daemon needs it.
     let _ = SockRef::from(&socket).set_mark(weft_layout::marks::OWN_STREAM);
-    socket.connect(address).await.inspect(tune)
+    socket.connect(address).await
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@
 //! | `connection` | an open stream |
 //! | `queue` | the datagrams that wait for it |
 //! | `message` | the datagrams in one message |
+//! | `tcp` | the socket, and its congestion control |
 //! | `tls` | the settings of the outer TLS |
 
 mod connection;
@@ -18,6 +19,7 @@ mod listen;
 mod lookup;
 mod message;
 mod queue;
+mod tcp;
 #[cfg(test)]
 mod tests;
 mod tls;

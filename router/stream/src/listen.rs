@@ -20,7 +20,7 @@ use tokio_rustls::TlsAcceptor;
 use tracing::debug;
 use weft_server_limits::{STREAMS, Slots};
 
-use crate::connection::tune;
+use crate::tcp::Tcp;
 use crate::{COUNTERS, Connection, accept_value, tls};
 
 /// The maximum length of a request's header, in bytes.
@@ -99,8 +99,7 @@ async fn handshake(
     acceptor: TlsAcceptor,
     is_pass: &(impl Fn(&str) -> bool + Sync),
 ) -> Option<Connection> {
-    tune(&socket);
-    let secured = acceptor.accept(socket).await.inspect_err(|error| {
+    let secured = acceptor.accept(Tcp::new(socket)).await.inspect_err(|error| {
         COUNTERS.no_tls.fetch_add(1, Ordering::Relaxed);
         debug!(%remote, %error, "a caller on TCP speaks no TLS");
     });

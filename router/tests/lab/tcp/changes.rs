@@ -1,5 +1,7 @@
 //! UDP goes and returns, and listeners fail, while Pods talk.
 
+use weft_lab::namespace::{inside, run};
+
 use super::{LISTENING, ONLY_HTTPS, sites};
 use crate::harness::{Background, Lab, PATIENCE, eventually};
 use crate::paths::{assert_answered, pings};
@@ -109,4 +111,21 @@ fn second_listener_takes_over_and_a_stalled_stream_is_replaced() {
     );
     flow.await_progress();
     assert_answered(during);
+}
+
+#[test]
+fn stream_leaves_bbr_when_that_overruns_a_shaped_line() {
+    let lab = sites("bbr", 2, &[2], ONLY_HTTPS);
+    lab.shell(1, "ip route replace $(ip route show default) congctl bbr");
+    lab.found(&LISTENING);
+    lab.launch(2, &["https://203.0.113.1"]);
+    let [_, far] = [1, 2].map(|host| lab.pod(host, "a"));
+    lab.await_sized_ping(1, "a", &far, "8000");
+    let stream = || lab.shell(1, "ss -Htin state established sport = :443");
+    assert!(stream().contains("bbr"), "{}", stream());
+
+    let shaper = "qdisc add dev h2 root tbf rate 500kbit burst 16k latency 200ms";
+    run(inside(&lab.switch(), "tc").args(shaper.split(' ')), "").expect("tc works");
+    let _pings = lab.podspawn(1, "a", &["ping", "-q", "-i", "0.02", "-s", "2000", &far]);
+    crate::waits::await_text("reno", stream);
 }
