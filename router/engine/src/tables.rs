@@ -69,7 +69,7 @@ impl Engine {
         // Nor may one while nothing is tracked: its reply would open the flow in the wrong direction, past later policies.
         let is_open = !self.pods.has_pods_to_disconnect() && !self.is_flushed;
         let links = mesh.links().filter(|_| is_open).map(|(name, link)| {
-            let selected = mesh.paths().selected(name);
+            let selected = mesh.paths().for_data(name);
             let planned = PlannedLink {
                 id: link.id,
                 path: selected.map(|(path, limit)| (path.clone(), limit.bytes, limit.known)),

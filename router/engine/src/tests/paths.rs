@@ -391,6 +391,23 @@ fn new_relay_route_is_not_replaced_by_the_failed_one() {
 }
 
 #[test]
+fn data_stays_with_the_only_relay_while_its_probes_fail() {
+    let mut mesh = Mesh::new(3, Transport::Udp);
+    mesh.run_for(WORKING, Duration::from_secs(5));
+    let partition = Network { data: |a, b| a == 1 || b == 1, ..WORKING };
+    mesh.run_until(partition, "relayed path", |mesh| mesh.via(0, 2).is_some());
+    mesh.run_for(partition, Duration::from_secs(5));
+    let (relayed, peer, now) = (mesh.path(0, 2), mesh.name(2), mesh.now);
+
+    mesh.engines[0].mesh.handle_traffic([(peer, 100, false)].into_iter(), 0, now);
+    let stalled = Network { data: |a, b| a != 2 && b != 2, ..WORKING };
+    mesh.run_until(stalled, "failure", |mesh| mesh.via(0, 2).is_none());
+    let links = mesh.engines[0].table_plan().links;
+    let (_, link) = links.into_iter().find(|(name, _)| *name == peer).unwrap();
+    assert_eq!(link.path.map(|(path, ..)| path), relayed);
+}
+
+#[test]
 fn tunnel_is_used_only_while_the_direct_path_fails() {
     let mut mesh = Mesh::new(2, Transport::Auto);
     mesh.run_until(WORKING, "direct path", |mesh| mesh.is_direct(0, 1) && mesh.is_direct(1, 0));

@@ -248,16 +248,31 @@ impl Paths {
     /// Returns the path for packets to a peer, and the limit for datagrams on it.
     pub fn selected(&self, peer: PeerName) -> Option<(&Path, DatagramLimit)> {
         let selected = self.get(peer)?.selected()?;
-        let Path::Relay(route) = &selected.path else {
-            return Some((&selected.path, selected.datagram_limit()));
-        };
+        Some((
+            &selected.path,
+            self.relayed_limit(&selected.path).unwrap_or(selected.datagram_limit()),
+        ))
+    }
+
+    /// Returns the same for data. While nothing works, that stays with relays whose probes may only be late.
+    pub(crate) fn for_data(&self, peer: PeerName) -> Option<(&Path, DatagramLimit)> {
+        match self.relays.paused(peer) {
+            Some(path) if !self.get(peer)?.is_established() => {
+                Some((path, self.relayed_limit(path)?))
+            }
+            _ => self.selected(peer),
+        }
+    }
+
+    fn relayed_limit(&self, path: &Path) -> Option<DatagramLimit> {
+        let Path::Relay(route) = path else { return None };
         // Only the path to the first relay matters here. Each relay respects the path MTU to its next hop.
         let first = self.get(route.first).and_then(PeerPaths::selected);
         let mut limit = first.map_or(DatagramLimit::UNLIMITED, |first| first.datagram_limit());
         if limit != DatagramLimit::UNLIMITED {
             limit.bytes = relayed_within(limit.bytes, route.then.len());
         }
-        Some((&selected.path, limit))
+        Some(limit)
     }
 
     /// Returns a probe on the path for packets to a peer, and its token. It does not count for the state of the path.

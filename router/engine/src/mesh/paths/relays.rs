@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tracing::debug;
 use weft_crypto::PeerName;
-use weft_forwarding::RelayRoute;
+use weft_forwarding::{Path, RelayRoute};
 use weft_gossip::{Time, Topology};
 
 use super::routes::{DirectLinks, relays_of};
@@ -74,6 +74,8 @@ pub(super) struct Relays {
     /// A second route to each of these members, through another relay. Only the control connection uses it.
     spares: BTreeMap<PeerName, Arc<RelayRoute>>,
     failures: BTreeMap<(PeerName, RelayRoute), Failure>,
+    /// A path to each member whose routes all wait for their [`RETRY_TIME`].
+    paused: BTreeMap<PeerName, Path>,
     /// The members that need a link and have none, with the times of the first and the next dial through relays.
     unlinked: BTreeMap<PeerName, (Time, Time)>,
     update_at: Option<Time>,
@@ -83,6 +85,11 @@ impl Relays {
     /// Returns the route to a node, if it needs one.
     pub(super) fn route_to(&self, peer: PeerName) -> Option<&Arc<RelayRoute>> {
         self.routes.get(&peer)
+    }
+
+    /// Returns the failed path to a node that has no other, until it is probed again.
+    pub(super) fn paused(&self, peer: PeerName) -> Option<&Path> {
+        self.paused.get(&peer)
     }
 
     /// Returns the route to each node that has no direct path.
@@ -242,11 +249,14 @@ impl Relays {
                 routes.insert(peer, route);
             }
         }
-        let has_changed = routes != self.routes || spares != self.spares;
+        let silent = self.silent_within(RETRY_TIME, now).into_iter();
+        let paused = silent.filter(|(peer, _)| wanted.contains(peer) && !routes.contains_key(peer));
+        let paused = paused.map(|(peer, route)| (peer, Path::Relay(Arc::new(route)))).collect();
+        let has_changed = routes != self.routes || spares != self.spares || paused != self.paused;
         if has_changed {
             debug!(?routes, "relay routes changed");
         }
-        (self.routes, self.spares) = (routes, spares);
+        (self.routes, self.spares, self.paused) = (routes, spares, paused);
         has_changed
     }
 
