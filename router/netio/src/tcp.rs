@@ -1,9 +1,9 @@
-//! The kernel's figures of a TCP connection.
+//! The sending side of a TCP connection.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, AsRawFd};
 
-/// The sending side of a connection. All values are zero before Linux 4.19, except for the rate.
+/// The kernel's figures. All values are zero before Linux 4.19, except for the rate.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Sending {
     /// The bytes so far, including the repeated ones.
@@ -28,4 +28,13 @@ pub fn sending(socket: &impl AsFd) -> io::Result<Sending> {
         return Err(io::Error::last_os_error());
     }
     Ok(Sending { sent: info[25], repeated: info[26], pacing_rate: info[13] })
+}
+
+/// Sends bytes. With `ends_buffer`, the kernel begins a new buffer for those that follow.
+///
+/// # Errors
+/// Those of `sendmsg`.
+pub fn send(socket: &impl AsFd, parts: &[IoSlice<'_>], ends_buffer: bool) -> io::Result<usize> {
+    let flags = libc::MSG_NOSIGNAL | if ends_buffer { libc::MSG_EOR } else { 0 };
+    socket2::SockRef::from(socket).send_vectored_with_flags(parts, flags)
 }

@@ -5,18 +5,22 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use socket2::SockRef;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tracing::debug;
-use weft_netio::tcp::{Sending, sending};
+use weft_netio::tcp::{Sending, send, sending};
 
 /// The number of unsent bytes at which the socket stops being writable (`TCP_NOTSENT_LOWAT`). Further data
-/// waits in the [`Queue`].
+/// waits in the [`crate::Queue`].
 const NOT_SENT: u32 = 16 << 10;
+
+/// The number of bytes after which a buffer of the kernel ends. It applies [`NOT_SENT`] only before a new one, and would
+/// fill each with 64 KiB.
+const BUFFER: usize = 4 << 10;
 
 /// The least time between two readings of the kernel's figures.
 const PERIOD: Duration = Duration::from_millis(200);
@@ -65,6 +69,8 @@ fn overruns(before: Sending, after: Sending, time: Duration) -> bool {
 #[derive(Debug)]
 pub(crate) struct Tcp {
     socket: TcpStream,
+    /// The bytes since the end of the last [`BUFFER`].
+    buffered: usize,
     bbr: Option<Bbr>,
 }
 
@@ -80,17 +86,16 @@ impl Tcp {
             figures: Sending::default(),
             is_replaced: false,
         });
-        Self { socket, bbr }
+        Self { socket, buffered: 0, bbr }
     }
 
-    fn for_writing(&mut self) -> Pin<&mut TcpStream> {
+    fn supervise_bbr(&mut self) {
         if let Some(bbr) = &mut self.bbr
             && let Some(name) = bbr.poll(|| sending(&self.socket).ok(), Instant::now())
         {
             let outcome = SockRef::from(&self.socket).set_tcp_congestion(name);
             debug!(uses_bbr = !bbr.is_replaced, ?outcome, "changing a stream's congestion control");
         }
-        Pin::new(&mut self.socket)
     }
 }
 
@@ -106,11 +111,11 @@ impl AsyncRead for Tcp {
 
 impl AsyncWrite for Tcp {
     fn poll_write(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.for_writing().poll_write(context, bytes)
+        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
     }
 
     fn poll_write_vectored(
@@ -118,11 +123,23 @@ impl AsyncWrite for Tcp {
         context: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.for_writing().poll_write_vectored(context, parts)
+        self.supervise_bbr();
+        let len: usize = parts.iter().map(|part| part.len()).sum();
+        let ends_buffer = self.buffered + len >= BUFFER;
+        let written = loop {
+            ready!(self.socket.poll_write_ready(context))?;
+            match self.socket.try_io(Interest::WRITABLE, || send(&self.socket, parts, ends_buffer))
+            {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                outcome => break outcome?,
+            }
+        };
+        self.buffered = if ends_buffer && written == len { 0 } else { self.buffered + written };
+        Poll::Ready(Ok(written))
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.socket.is_write_vectored()
+        true
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -114,7 +114,7 @@ fn second_listener_takes_over_and_a_stalled_stream_is_replaced() {
 }
 
 #[test]
-fn stream_leaves_bbr_when_that_overruns_a_shaped_line() {
+fn stream_on_a_full_shaped_line_leaves_bbr_and_queues_little() {
     let lab = sites("bbr", 2, &[2], ONLY_HTTPS);
     lab.shell(1, "ip route replace $(ip route show default) congctl bbr");
     lab.found(&LISTENING);
@@ -128,4 +128,15 @@ fn stream_leaves_bbr_when_that_overruns_a_shaped_line() {
     run(inside(&lab.switch(), "tc").args(shaper.split(' ')), "").expect("tc works");
     let _pings = lab.podspawn(1, "a", &["ping", "-q", "-i", "0.02", "-s", "2000", &far]);
     crate::waits::await_text("reno", stream);
+
+    let figure = |name| {
+        let text = stream();
+        text.split_whitespace().find_map(|word| word.strip_prefix(name)?.parse::<u32>().ok())
+    };
+    let (start, mut unsent) = (figure("bytes_acked:").expect("the stream is open"), 0);
+    eventually("200 kB on the full line", PATIENCE, || {
+        unsent = unsent.max(figure("notsent:").unwrap_or(0));
+        (figure("bytes_acked:") > Some(start + 200_000)).then_some(()).ok_or_else(stream)
+    });
+    assert!((1..32 << 10).contains(&unsent), "probes wait behind {unsent} bytes");
 }
