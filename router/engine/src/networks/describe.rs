@@ -130,10 +130,15 @@ impl Networks {
     }
 
     /// Returns this node's health as the gateway to an address of its networks, or else as an exit.
+    /// It is for a trace, which must not pass on a doubt.
     pub(crate) fn own_health(&self, address: IpAddr) -> Option<Health> {
-        prefixes::around(address.into())
-            .find_map(|network| self.watches.evidence(network))
-            .map(health)
+        let (network, judged) = prefixes::around(address.into())
+            .find_map(|network| Some((network, health(self.watches.evidence(network)?))))?;
+        if judged.failing || !self.watches.is_unconfirmed(network) {
+            return Some(judged);
+        }
+        let doubt = "no recent packet has had a reply from there: check that way, or set health-targets to a server that answers";
+        Some(Health { failing: true, evidence: Some(doubt.to_owned()) })
     }
 
     /// Returns the reason why no gateway takes the packets for a prefix.

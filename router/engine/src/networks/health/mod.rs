@@ -40,6 +40,10 @@ impl Watches {
         self.all.get(&network).map(Watch::evidence)
     }
 
+    pub(super) fn is_unconfirmed(&self, network: IpNet) -> bool {
+        self.all.get(&network).is_some_and(Watch::is_unconfirmed)
+    }
+
     /// Returns whether the host has no route to the Internet in the family of an address.
     pub(super) fn lacks_route(&self, family: IpAddr) -> bool {
         self.unrouted.contains(&internet(family))

@@ -89,6 +89,13 @@ impl Watch {
         self.evidence
     }
 
+    /// Returns whether packets get no replies, and a check has found nothing beyond a router. They may need none, so that
+    /// is no failure.
+    pub(super) fn is_unconfirmed(&self) -> bool {
+        let is_checked = |since| self.checked.is_some_and(|at| at >= since + SUSPECT_TIME);
+        self.asked_since.is_some_and(is_checked) && !self.explains_silence()
+    }
+
     pub(super) fn known(&self) -> &[IpAddr] {
         &self.known
     }

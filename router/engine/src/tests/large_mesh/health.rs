@@ -146,6 +146,18 @@ fn dead_exit_without_a_target_is_tried_ever_more_rarely() {
 }
 
 #[test]
+fn trace_doubts_an_exit_that_gets_only_streams_without_replies() {
+    let mut site = Site::new(INTERNET, |_| {});
+    site.mesh.hosts[1].outside.is_one_way = true;
+    for is_dead in [true, false] {
+        site.set_dead(1, is_dead);
+        site.outage(10);
+        let health = site.mesh.hosts[1].engine.networks.own_health([198, 51, 100, 9].into());
+        assert_eq!((health.unwrap().failing, site.best()), (is_dead, 1));
+    }
+}
+
+#[test]
 fn flapping_gateway_causes_few_outages() {
     let mut site = Site::new(LAN, |_| {});
     let mut flap = |times: u32| -> Duration {
