@@ -199,7 +199,7 @@ pub(super) struct Client {
     awaited: usize,
     /// Whether requests are large. The first one of each connection is.
     pub(super) is_large: bool,
-    /// The last echo.
+    /// The echo of the newest request.
     pub(super) echo: Option<Message>,
     /// The most ticks between the requests of two successive echoes. Only losses raise it, and no delay does.
     pub(super) longest_gap: u32,
@@ -249,7 +249,9 @@ impl Client {
                 Ok(len) => {
                     self.awaited = self.awaited.saturating_sub(len);
                     let Some(echo) = Message::decode(&buffer[..len]) else { continue };
-                    let gap = self.echo.map_or(0, |last| echo.sent.saturating_sub(last.sent));
+                    // A path that has stalled may deliver its packets long after newer ones.
+                    let gap = self.echo.map_or(Some(0), |last| echo.sent.checked_sub(last.sent));
+                    let Some(gap) = gap else { continue };
                     self.longest_gap = self.longest_gap.max(gap);
                     self.echo = (self.awaited == 0).then_some(echo);
                 }
@@ -258,4 +260,16 @@ impl Client {
             }
         }
     }
+}
+
+#[test]
+fn late_echo_is_no_pause() {
+    let (socket, server) = Socket::pair(Domain::UNIX, Type::DGRAM.nonblocking(), None).unwrap();
+    let unused = SocketAddr::from(([127, 0, 0, 1], PORT));
+    let mut client = Client { socket, ..Client::open(Type::DGRAM, None, unused) };
+    for sent in [100, 107, 2, 121] {
+        server.send(&Message::request(1, sent).encode()).unwrap();
+    }
+    client.receive();
+    assert_eq!(client.longest_gap, 14);
 }
