@@ -196,7 +196,7 @@ impl Mesh {
 
     /// Returns whether packets to a peer pass a router.
     pub fn uses_uplink(&self, peer: PeerName) -> bool {
-        let first = match self.paths.selected(peer) {
+        let first = match self.paths.for_data(peer) {
             Some((Path::Relay(route), _)) => route.first,
             _ => peer,
         };
