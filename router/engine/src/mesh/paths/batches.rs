@@ -87,6 +87,7 @@ impl Batches {
         let test = self.test.as_mut().filter(|test| test.due <= now)?;
         let place = test.tokens.len() % ROUND;
         test.tokens.push(Some(token));
+        // The second single probe follows the first at once.
         if place != 1 {
             let must_wait = [1, most].contains(&test.tokens.len());
             test.due = now + INTERVAL.max(if must_wait { reply_time } else { reply_time / 4 });

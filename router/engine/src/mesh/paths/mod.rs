@@ -254,7 +254,7 @@ impl Paths {
         ))
     }
 
-    /// Returns the same for data. While nothing works, that stays with relays whose probes may only be late.
+    /// Returns the path for data: the selected one, or the failed relayed one while no path works. Its probes may only be late.
     pub(crate) fn for_data(&self, peer: PeerName) -> Option<(&Path, DatagramLimit)> {
         match self.relays.paused(peer) {
             Some(path) if !self.get(peer)?.is_established() => {
