@@ -89,11 +89,24 @@ impl Pool {
     }
 
     /// Returns the number of free addresses below which a node requests more.
-    pub(super) fn low_water(&self) -> u128 {
-        (self.size() / LOW_WATER_PART).min(LOW_WATER)
+    pub(super) fn low_water(&self, is_ephemeral: bool) -> u128 {
+        (self.size() / LOW_WATER_PART)
+            .min(LOW_WATER)
+            .min(u128::from(self.first_request(is_ephemeral) / 4))
+    }
+
+    /// Returns the number of free addresses that a node keeps while no Pod of the requester waits.
+    pub(super) fn reserve(&self, is_ephemeral: bool) -> u128 {
+        2 * self.low_water(is_ephemeral)
     }
 
     /// Returns the number of addresses in a node's first request.
+    pub(super) fn first_request(&self, is_ephemeral: bool) -> u64 {
+        let part = u64::try_from(self.size() / EPHEMERAL_PART).ok().filter(|_| is_ephemeral);
+        part.unwrap_or(u64::MAX).clamp(SMALLEST_REQUEST, self.first_block())
+    }
+
+    /// Returns the maximum number of addresses in the first grant to a node.
     pub(super) fn first_block(&self) -> u64 {
         match self.net {
             IpNet::V4(_) => FIRST_BLOCK_V4,

@@ -100,18 +100,28 @@ impl Ipam {
 
     /// Grants `start` to `end` to another node. The addresses must be owned, and not in use.
     pub(super) fn grant(&mut self, to: PeerName, start: u128, end: u128, now: Time) -> bool {
-        self.has_room_for(to, false) && self.write_grant(to, AddressRange { start, end }, now)
+        self.write_grant(to, AddressRange { start, end }, false, now)
     }
 
     /// Grants an address that a Pod of another node has asked for. It must be owned, and not in use.
     pub(super) fn grant_move(&mut self, to: PeerName, number: u128, now: Time) -> bool {
-        self.has_room_for(to, true)
-            && self.kept.withheld_from(to, (number, number)).next().is_none()
-            && self.write_grant(to, AddressRange { start: number, end: number }, now)
+        self.kept.withheld_from(to, (number, number)).next().is_none()
+            && self.write_grant(to, AddressRange { start: number, end: number }, true, now)
     }
 
-    fn write_grant(&mut self, to: PeerName, range: AddressRange, now: Time) -> bool {
-        if !self.write(TransferKind::Grant { to: *to.as_bytes(), range }) {
+    fn write_grant(
+        &mut self,
+        requester: PeerName,
+        range: AddressRange,
+        is_move: bool,
+        now: Time,
+    ) -> bool {
+        let to = self.receiver_for(requester);
+        let is_useful = to == requester || self.reachable.contains(&to) && !self.is_removed(to);
+        if !is_useful
+            || !self.has_room_for(to, is_move)
+            || !self.write(TransferKind::Grant { to: *to.as_bytes(), range })
+        {
             return false;
         }
         self.publish.record |= self.own_ring.keep();
@@ -121,7 +131,7 @@ impl Ipam {
 
     /// Returns how many addresses of a pool this node may grant to `requester`: at most as many as requested, at most as
     /// many as the requester owns (so that its blocks double in size), and at most half of the free ones. If no Pod is
-    /// waiting and the requester already owns addresses, this node keeps enough to avoid requesting them back soon.
+    /// waiting, this node keeps a reserve. Only the first block of a lasting node may come out of that.
     fn grantable(
         &self,
         requester: PeerName,
@@ -138,10 +148,13 @@ impl Ipam {
             return 0;
         }
         let most = half.min(u128::from(part.count)).min(owns.max(u128::from(pool.first_block())));
-        if part.urgent || owns == 0 {
-            most
-        } else {
-            most.min(free.saturating_sub(2 * pool.low_water()))
+        let spare = free.saturating_sub(pool.reserve(self.is_ephemeral));
+        let keeps_reserve = !self.is_ephemeral && self.trustee_of(requester).is_some();
+        match owns {
+            _ if part.urgent => most,
+            0 if keeps_reserve => most.min(spare.max(1)),
+            0 => most,
+            _ => most.min(spare),
         }
     }
 
@@ -186,6 +199,7 @@ impl Ipam {
 
     /// Sends a request to `granter`, unless the same one is already open.
     pub(super) fn send_request(&mut self, granter: PeerName, pools: Vec<PoolRequest>) {
+        self.name_trustee(granter);
         if self.outgoing.open(granter, pools) {
             self.publish.request = true;
             self.dirty = true;
@@ -207,11 +221,13 @@ impl Ipam {
             let urgent = self.lacks_address(pool_index);
             let owned = self.local.owned_between(pool.start, pool.end);
             let hoards = !matches!(self.config.init, Init::Observer) || owned > 0;
-            let low = (owned == 0 || self.free(pool_index) < pool.low_water()) && hoards;
+            let low =
+                (owned == 0 || self.free(pool_index) < pool.low_water(self.is_ephemeral)) && hoards;
             if urgent || low {
-                let count = u64::try_from(owned)
-                    .unwrap_or(u64::MAX)
-                    .clamp(pool.first_block(), LARGEST_BLOCK.max(pool.first_block()));
+                let count = u64::try_from(owned).unwrap_or(u64::MAX).clamp(
+                    pool.first_request(self.is_ephemeral),
+                    LARGEST_BLOCK.max(pool.first_block()),
+                );
                 let pool = u8::try_from(pool_index).unwrap_or(u8::MAX);
                 needs.push(PoolRequest { pool, count, urgent, within: None });
             }
@@ -230,9 +246,10 @@ impl Ipam {
     }
 
     /// Returns the reachable owner with the most free addresses that was not asked yet. Those that did not answer the
-    /// last time come last. The lower name wins between equals.
+    /// last time come last, and lasting nodes with more than their reserve come first. The lower name wins between equals.
     fn choose_granter(&self, needs: &[PoolRequest]) -> Option<PeerName> {
         let first = most_needed(needs)?;
+        let reserve = self.address_space.get(first)?.reserve(false);
         self.reachable
             .nodes()
             .iter()
@@ -240,7 +257,8 @@ impl Ipam {
             .filter(|(name, _)| !self.outgoing.was_tried(**name) && self.can_grant(**name, needs))
             .max_by_key(|(name, peer)| {
                 let free = peer.record.free.get(first).copied().unwrap_or(0);
-                (!self.outgoing.is_silent(**name), free, std::cmp::Reverse(**name))
+                let is_stocked = peer.record.trustee.0.is_none() && u128::from(free) > reserve;
+                (!self.outgoing.is_silent(**name), is_stocked, free, std::cmp::Reverse(**name))
             })
             .map(|(name, _)| *name)
     }

@@ -52,7 +52,7 @@ impl Ipam {
 
     /// Returns whether another node can become this node's successor.
     fn may_succeed(&self, name: PeerName) -> bool {
-        self.reachable.contains(&name) && self.may_grant_to(name)
+        self.reachable.contains(&name) && self.may_grant_to(name) && self.receiver_for(name) == name
     }
 
     /// Returns the node to ask after `last`. The nodes of the ring take turns. New nodes follow only if there are no

@@ -63,6 +63,11 @@ pub(super) const FIRST_BLOCK_V4: u64 = 1 << 8;
 /// The number of addresses in a node's first IPv6 request: a /112.
 pub(super) const FIRST_BLOCK_V6: u64 = 1 << 16;
 
+/// An ephemeral node first requests at most this fraction of a pool, but at least this many addresses. Its ranges stay unused
+/// between its end and its removal.
+pub(super) const EPHEMERAL_PART: u128 = 256;
+pub(super) const SMALLEST_REQUEST: u64 = 4;
+
 /// The maximum number of addresses in one request.
 pub(super) const LARGEST_BLOCK: u64 = 1 << 20;
 

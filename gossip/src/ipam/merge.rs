@@ -98,6 +98,7 @@ impl Ipam {
             tracing::info!("moving to another ring after a merge");
             // Until their owners in the new ring decide, this node keeps its addresses in use.
             self.local.carry_all();
+            self.trustee = Default::default();
             self.own_ring.enter(founding, false);
             self.withdraw_request();
             self.publish.record = true;

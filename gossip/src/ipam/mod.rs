@@ -34,6 +34,7 @@ mod specific;
 mod status;
 #[cfg(test)]
 mod tests;
+mod trustee;
 mod types;
 mod validate;
 mod wire;
@@ -64,6 +65,7 @@ use self::{
 pub use self::{
     error::{AllocateError, InvalidRecord, IpamRestoreError},
     limits::HANDOVER,
+    trustee::Trustee,
     types::{
         AllocatorStatus, CarriedAddresses, Conflict, Init, IpamConfig, LeaveProgress, MergeError,
         OwnerView, Publish, RemovalView, RemoveError, Request, RequestId, Revocation, RingRoute,
@@ -96,6 +98,8 @@ pub struct Ipam {
     /// See [`Self::expect_callers`].
     callers_until: Option<Time>,
     departure: Option<Departure>,
+    is_ephemeral: bool,
+    trustee: Trustee,
     /// The ledgers of all nodes, this one included.
     ledgers: Ledgers,
     /// Whether the mesh allows [`limits::MAX_MOVES`] further transfers in each ledger.

@@ -149,6 +149,7 @@ impl Ipam {
     /// which this node has never seen.
     fn missing_acks(&self, removal: &Removal) -> impl Iterator<Item = PeerName> {
         self.ring.iter().flat_map(move |ring| {
+            let is_excused = self.excused_from(removal);
             ring.participants().filter(move |&name| {
                 let acks = if name == self.config.name {
                     self.removals.acks()
@@ -156,6 +157,7 @@ impl Ipam {
                     self.peers.acks_from(name)
                 };
                 !ring.has_heir(name)
+                    && !is_excused(name)
                     && !acks.iter().any(|ack| self.counts(removal, name, ack))
                     && self.orders.removal_of(ring.id, name).is_none()
                     && self

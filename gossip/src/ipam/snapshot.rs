@@ -56,6 +56,8 @@ impl Ipam {
         let mut ipam = Self {
             own_ring: OwnRing::restore(&saved),
             callers_until: None,
+            is_ephemeral: false,
+            trustee: Default::default(),
             departure: saved.leaving.then(Departure::default),
             ledgers,
             orders,
@@ -155,6 +157,7 @@ impl Ipam {
             refused: self.refused.clone(),
             free: self.counts.free().to_vec(),
             active: self.counts.active(),
+            trustee: self.trustee,
         }
     }
 }

@@ -42,6 +42,7 @@ impl Ipam {
         if let Some((granter, part)) = self.specific_request() {
             let is_open = needs.contains_key(&part)
                 && self.can_ask(granter)
+                && !self.has_passed_on(granter, part)
                 && !self.specific.refused.get(&part).is_some_and(|names| names.contains(&granter));
             if is_open && !self.outgoing.is_due(now) {
                 return true;
@@ -79,6 +80,12 @@ impl Ipam {
             self.withdraw_request();
         }
         false
+    }
+
+    /// Returns whether the node that was asked for `part` no longer owns any of it.
+    fn has_passed_on(&self, granter: PeerName, part: AddressRange) -> bool {
+        let entries = || self.ring.iter().flat_map(|ring| ring.overlapping(part.start, part.end));
+        !entries().any(|entry| entry.owner == granter)
     }
 
     /// Returns the open request for specific addresses and the node that was asked.
@@ -221,6 +228,17 @@ impl Ipam {
                     .and_then(|part| self.refusal_for(requester, request, pool_index, part));
                 refused.extend(refusal);
             }
+        }
+        // A requester of a subnet asks the next owner only after a refusal.
+        for (requester, request) in self
+            .incoming
+            .iter()
+            .filter(|(it, _)| self.receiver_for(*it) != *it && self.may_grant_to(*it))
+        {
+            let subnets =
+                request.pools.iter().filter_map(|part| part.within).filter(|it| it.start < it.end);
+            let (to, seq) = (*requester.as_bytes(), request.seq);
+            refused.extend(subnets.map(|range| Refusal { to, seq, range, holder: String::new() }));
         }
         refused.truncate(MAX_REFUSED);
         if refused != self.refused {

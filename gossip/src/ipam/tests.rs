@@ -12,6 +12,7 @@ mod random;
 mod removal;
 mod ring;
 mod specific;
+mod trustee;
 mod vote;
 
 use std::{

@@ -162,6 +162,8 @@ pub struct AllocatorRecord {
     pub free: Vec<u64>,
     /// The number of addresses of the first pool that are in use. Published with a delay.
     pub active: u64,
+    /// The only node, apart from its other wards, to which this one gives addresses.
+    pub trustee: super::Trustee,
 }
 
 impl AllocatorRecord {

@@ -109,8 +109,11 @@ pub(super) fn is_cached(record: &Record) -> bool {
         // Policies name hosts by these addresses.
         Kind::HOST | Kind::UPLINK => true,
         // A node that leaves without being in a ring writes no transfer, so only this record shows that it has left.
+        // For a node in a ring, it shows which removals need not wait for that node.
         Kind::ALLOCATOR => {
-            record.value_as::<AllocatorRecord>().ok().flatten().is_some_and(|it| it.has_resigned())
+            let is_needed =
+                |it: AllocatorRecord| it.has_resigned() || it.ring.is_some() && !it.tentative;
+            record.value_as().ok().flatten().is_some_and(is_needed)
         }
         kind => kind.is_numbered(),
     }

@@ -139,8 +139,9 @@ impl Node {
             // This node's own records come from `ipam`, so there is nothing to apply.
             kind if kind.is_durable() && origin == self.name => {}
             Kind::ALLOCATOR => {
+                let ring = self.ipam.ring_of(origin);
                 self.ipam.handle_record(origin, record.content()?, now)?;
-                if self.ipam.is_gone(origin) {
+                if self.ipam.is_gone(origin) || self.ipam.ring_of(origin) != ring {
                     self.cache.schedule(Kind::ALLOCATOR, now);
                 }
             }

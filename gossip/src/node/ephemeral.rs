@@ -16,6 +16,7 @@ pub const MIN_ABSENCE: Duration = Duration::from_secs(60);
 impl Node {
     /// Announces the absence after which other nodes should remove this one, if there is any.
     pub fn set_ephemeral(&mut self, absence: Option<Duration>, now: Time) {
+        self.ipam.set_ephemeral(absence.is_some());
         let seconds = absence.map(|it| u32::try_from(it.as_secs()).unwrap_or(u32::MAX));
         self.stage_if_new(Key::of(Kind::EPHEMERAL), seconds.map(|it| codec::encode(&it)));
         self.settle(now);

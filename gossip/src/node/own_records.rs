@@ -16,7 +16,7 @@ use crate::{
     DiskWrite, Event, Feature, Groups, Level, Persist, Time, Writer,
     codec::{self, Fields},
     credentials,
-    ipam::{Ipam, Publish, Transfer},
+    ipam::{AllocatorRecord, Ipam, Publish, Transfer},
     limits::{MAX_STAGED, MAX_TEXT, VERSION_BLOCK},
     membership::{NodeInfo, cut_text, encode_links},
     record::{Key, Kind, Record},
@@ -323,6 +323,11 @@ impl Node {
             let _ = self.store.merge(Arc::clone(&record));
             self.store.raise_watermark(self.name, version);
             self.restore_object(&record);
+            if record.key().kind == Kind::ALLOCATOR
+                && let Ok(Some(own)) = record.value_as::<AllocatorRecord>()
+            {
+                self.ipam.restore_trustee(own.trustee);
+            }
             if record.key().kind == Kind::DISPUTES {
                 // This node wrote the record, so it is valid.
                 let _ = self.handle_votes(&record, now);

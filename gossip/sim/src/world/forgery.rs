@@ -147,6 +147,9 @@ impl World {
             successor: self.one_in(2).then(|| self.anybody()),
             carried: vec![named],
             refused: vec![refusal],
+            trustee: weft_gossip::ipam::Trustee(
+                self.one_in(2).then(|| PeerName::from_bytes(self.anybody())),
+            ),
             active: self.rng.next_u64(),
         }
     }

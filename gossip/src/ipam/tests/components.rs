@@ -66,7 +66,7 @@ proptest! {
         let close = near.into_iter().map(|(a, b)| AddressRange { start: base + a, end: base + b });
         let all: Vec<AddressRange> = close.chain(far).collect();
         let founding = Founding { founders: founders.into_iter().map(raw).collect(), nonce: [0; 16] };
-        let record = AllocatorRecord {
+        let record = AllocatorRecord { trustee: Trustee::default(),
             pools: ipam.record().pools,
             ring: Some(founding.clone()),
             tentative: request.2,

@@ -1,6 +1,6 @@
 //! Removes the nodes that have declared themselves ephemeral, after the absence that they have stated.
 //!
-//! The removal is that of `weft member remove` without `--force`, so it waits for the acknowledgements of all others. An absence counts
+//! The removal is that of `weft member remove` without `--force`. An absence counts
 //! only while this node is in the larger part of the mesh, because it may otherwise be the absent one itself. Members take turns,
 //! so that usually only one of them acts.
 
@@ -72,6 +72,12 @@ impl Membership {
         for (peer, absence) in absent {
             let since = before.since.get(&peer).copied().unwrap_or(now);
             self.absent.since.insert(peer, since);
+            // The addresses return to the node from which they came, so no node ends up with all of them.
+            let turn = match node.ipam().trustee_of(peer) {
+                Some(trustee) if trustee == node.name() => 0,
+                Some(_) => turn + 1,
+                None => turn,
+            };
             if now.since(since) < absence + TURN * turn {
                 continue;
             }

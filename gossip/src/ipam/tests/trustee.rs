@@ -1,0 +1,67 @@
+//! Tests of ephemeral nodes and their trustees.
+
+use super::*;
+
+/// Returns the trustee 0, the lasting node 1, and the wards 2 and 3.
+fn with_wards() -> World {
+    let mut world = World::founded(4, &["10.32.0.0/21"]);
+    (2..4).for_each(|ward| world.hosts[ward].ipam.set_ephemeral(true));
+    world.sync_all();
+    assert_eq!([2, 3].map(|ward| world.hosts[1].ipam.trustee_of(name(ward))), [Some(name(0)); 2]);
+    world
+}
+
+fn first_address_of(world: &World, host: u8) -> IpAddr {
+    world.hosts[0].ipam.routes().into_iter().find(|it| it.owner == name(host)).unwrap().start
+}
+
+#[test]
+fn removal_of_a_ward_waits_only_for_absent_nodes_that_it_could_give_to() {
+    for (present, awaited) in
+        [([0, 3], None), ([1, 3], Some(vec![name(0)])), ([0, 1], Some(vec![name(3)]))]
+    {
+        let mut world = with_wards();
+        world.remove(present[0], 2);
+        world.sync_among(&present);
+        assert_eq!(world.hosts[present[0]].ipam.removals()[0].waits_for, awaited);
+    }
+}
+
+#[test]
+fn address_or_subnet_of_a_ward_reaches_others_through_its_trustee() {
+    for is_subnet in [false, true] {
+        let mut world = with_wards();
+        let first = first_address_of(&world, 2);
+        let id = match is_subnet {
+            true => world.request_within(1, "a", &format!("{first}/29")),
+            false => world.request_specific(1, "a", &[&format!("{first}/32")]),
+        };
+        world.sync_among(&[1, 2]);
+        assert_eq!(world.hosts[2].ipam.ledger_len(), 0);
+        world.sync_all();
+        world.run(Duration::from_secs(6));
+        assert_eq!(world.got(1, id).len(), 1);
+        assert_eq!(world.hosts[0].ipam.ledgers.get(name(2)).unwrap().grants_to(name(1)).0, 0);
+        world.check();
+    }
+}
+
+#[test]
+fn wards_serve_new_ones_while_their_trustee_is_absent() {
+    let mut world = World::founded(3, &["10.32.0.0/21"]);
+    (1..3).for_each(|ward| world.hosts[ward].ipam.set_ephemeral(true));
+    world.sync_among(&[0, 1]);
+    assert_eq!(world.hosts[1].ipam.owned(), 8);
+    world.sync_among(&[1, 2]);
+    assert_eq!(world.hosts[2].ipam.owned(), 4);
+}
+
+#[test]
+fn ward_is_free_when_its_trustee_is_gone() {
+    let mut world = with_wards();
+    let wanted = format!("{}/32", first_address_of(&world, 2));
+    world.remove(1, 0);
+    let id = world.request_specific(1, "a", &[&wanted]);
+    world.sync_among(&[1, 2, 3]);
+    assert_eq!(world.got(1, id).len(), 1);
+}

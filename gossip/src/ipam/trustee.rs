@@ -1,0 +1,106 @@
+//! Trustees: an ephemeral node promises to give addresses only to one other node, and to that node's other *wards*. Its removal
+//! then need not wait for anybody else. `docs/dev/ipam.md` has the rules W1 to W4.
+
+use bincode::{
+    Decode, Encode,
+    de::Decoder,
+    enc::Encoder,
+    error::{DecodeError, EncodeError},
+};
+use weft_crypto::PeerName;
+
+use super::{Ipam, Peer, orders::Removal, progress::Progress};
+use crate::codec::Fields;
+
+/// The number of the trustee among the added fields of an allocator record.
+const FIELD: u16 = 1;
+
+/// The trustee that a node has named, if any.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Trustee(pub Option<PeerName>);
+
+impl Encode for Trustee {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        let mut fields = Fields::default();
+        self.0.iter().for_each(|name| fields.set(FIELD, name.as_bytes()));
+        fields.encode(encoder)
+    }
+}
+
+impl<Context> Decode<Context> for Trustee {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let name = Fields::decode(decoder)?.get(FIELD).ok().flatten();
+        Ok(Self(name.map(PeerName::from_bytes)))
+    }
+}
+
+bincode::impl_borrow_decode!(Trustee);
+
+impl Ipam {
+    /// Sets whether this node is expected to end without notice. If so, it names a trustee before it joins a ring.
+    pub fn set_ephemeral(&mut self, is_ephemeral: bool) {
+        self.is_ephemeral = is_ephemeral;
+    }
+
+    /// Restores the trustee in the allocator record of an earlier run. Call this right after [`Ipam::new`].
+    pub fn restore_trustee(&mut self, trustee: Trustee) {
+        self.trustee = trustee;
+    }
+
+    /// Returns the trustee of a node, unless that has left the ring or was removed completely.
+    pub fn trustee_of(&self, node: PeerName) -> Option<PeerName> {
+        let named = if node == self.config.name {
+            self.trustee
+        } else {
+            self.peers.get(&node)?.record.trustee
+        };
+        let ring = self.ring.as_ref()?;
+        named.0.filter(|trustee| !ring.has_heir(*trustee))
+    }
+
+    /// Names a trustee if this node needs one, before it asks `granter` for addresses (W1).
+    pub(super) fn name_trustee(&mut self, granter: PeerName) {
+        if self.is_ephemeral && self.own_ring.is_none() && self.trustee.0.is_none() {
+            self.trustee = Trustee(self.trustee_of(granter).or(Some(granter)));
+            self.publish.record = true;
+        }
+    }
+
+    /// Returns the node to which this one may give addresses that are meant for `node`: that node, or else the trustee (W2).
+    pub(super) fn receiver_for(&self, node: PeerName) -> PeerName {
+        let own = self.trustee_of(self.config.name);
+        own.filter(|_| self.trustee_of(node) != own).unwrap_or(node)
+    }
+
+    /// Returns a test for the nodes whose acknowledgement a removal does not need (W3).
+    pub(super) fn excused_from(&self, removal: &Removal) -> impl Fn(PeerName) -> bool {
+        let ring = removal.ring;
+        let record_of = move |node| self.peers.get(&node).filter(|peer| peer.ring == Some(ring));
+        let is_witness = |trustee: &PeerName| {
+            self.ring_of(*trustee) == Some(ring)
+                && self.takes_part(*trustee)
+                && !self.is_removed(*trustee)
+        };
+        let mut trustee = record_of(removal.node)
+            .and_then(|it| it.record.trustee.0)
+            .filter(|it| is_witness(it) && !self.is_gone(*it));
+        let named = Trustee(trustee);
+        let is_unrelated =
+            move |node| record_of(node).is_some_and(|it: &Peer| it.record.trustee != named);
+        // A node can also get addresses of a ward as the heir of another one.
+        let mut heirs = Vec::new();
+        let open = self.removals.open().iter().take_while(|_| named.0.is_some());
+        for (_, progress) in open.filter(|(other, _)| !is_unrelated(other.node)) {
+            match progress {
+                Progress::ClosedBy(heir) => heirs.push(*heir),
+                Progress::After(_) | Progress::Closed(_) => trustee = None,
+            }
+        }
+        move |node| {
+            trustee.is_some_and(|trustee| trustee != node)
+                && !self.reachable.contains(&node)
+                && is_unrelated(node)
+                && !heirs.contains(&node)
+        }
+    }
+}
