@@ -35,6 +35,8 @@ pub enum Mutation {
     ForgetsAck,
     /// A crash loses the last write, although its record was published.
     LosesWrite,
+    /// A restart loses the trustee, although others have seen it.
+    ForgetsTrustee,
 }
 
 /// The false transfers of a captured host.
@@ -136,6 +138,7 @@ pub(crate) struct ModelNode {
     /// The number of published records.
     version: u64,
     pub(crate) alive: bool,
+    is_ephemeral: bool,
     /// Whether it has signed false transfers.
     pub(crate) lies: bool,
     /// Whether a Pod lost its address although no other Pod was named as its user.
@@ -181,6 +184,7 @@ impl ModelNode {
             old_records,
             version: 0,
             alive: true,
+            is_ephemeral: false,
             lies: false,
             lost_address: false,
             digest: 0,
@@ -188,6 +192,11 @@ impl ModelNode {
         };
         host.drain();
         host
+    }
+
+    pub(crate) fn make_ephemeral(&mut self) {
+        self.is_ephemeral = true;
+        self.ipam.set_ephemeral(true);
     }
 
     pub(crate) fn name(&self) -> PeerName {
@@ -462,7 +471,9 @@ impl ModelNode {
     pub(crate) fn crash(&mut self, reachable: &BTreeSet<PeerName>, now: Time) {
         let disk = match self.mutation {
             Some(Mutation::LosesWrite) => Arc::clone(&self.older),
-            Some(Mutation::NoAcks | Mutation::ForgetsAck) | None => Arc::clone(&self.disk),
+            Some(Mutation::NoAcks | Mutation::ForgetsAck | Mutation::ForgetsTrustee) | None => {
+                Arc::clone(&self.disk)
+            }
         };
         let mut snapshot = disk.snapshot.clone();
         if self.mutation == Some(Mutation::ForgetsAck) {
@@ -475,6 +486,11 @@ impl ModelNode {
         };
         let transfers = disk.records.iter().enumerate().flat_map(transfers).collect();
         self.ipam = start(&self.config, Some((snapshot, transfers)), now);
+        self.ipam.set_ephemeral(self.is_ephemeral);
+        let own = self.held.get(self.index).and_then(|own| own.allocator.value());
+        if let Some(own) = own.filter(|_| self.mutation != Some(Mutation::ForgetsTrustee)) {
+            self.ipam.restore_trustee(own.trustee);
+        }
         for (index, held) in self.held.iter_mut().enumerate() {
             if index != self.index {
                 *held = disk.records.get(index).cloned().unwrap_or_default();

@@ -22,6 +22,8 @@ pub struct Scenario {
     pub founders: usize,
     /// The number of nodes.
     pub hosts: usize,
+    /// The nodes that name a trustee.
+    pub ephemeral: &'static [usize],
     /// The address space.
     pub range: &'static str,
     /// Nodes that have exchanged their records and have Pods at the start.
@@ -89,6 +91,7 @@ impl Default for Scenario {
             voters: 0,
             founders: 1,
             hosts: 3,
+            ephemeral: &[],
             range: "10.32.0.0/29",
             first_group: &[],
             second_group: &[],
@@ -195,6 +198,7 @@ impl Model for Scenario {
         };
         let apart = self.founders > 1;
         let mut state = State::new((0..self.hosts).map(host).collect(), budget, apart);
+        self.ephemeral.iter().for_each(|index| state.host(*index).make_ephemeral());
         for round in 0..8 {
             let now = state.now;
             for first_group in [self.first_group, self.second_group] {

@@ -21,6 +21,7 @@ const DEAD: Scenario = Scenario {
     title: "dead node removed on two nodes at once",
     voters: 0,
     hosts: 3,
+    ephemeral: &[],
     range: "10.32.0.0/29",
     founders: 1,
     first_group: &[0, 1, 2],
@@ -64,6 +65,34 @@ const GRANTED: Scenario = Scenario {
     may_crash: &[1],
     sync_all_records: false,
     ..DEAD
+};
+
+/// A node requests a specific address of a ward, and is cut off while the ward is removed.
+const WARD: Scenario = Scenario {
+    title: "removal of a ward while a node is absent",
+    ephemeral: &[2],
+    may_crash: &[2],
+    deaths: 0,
+    disconnections: 1,
+    sync_all_records: true,
+    ..GRANTED
+};
+
+/// Wards give addresses to each other, are removed, and any node leaves. For random walks.
+const WARDS: Scenario = Scenario {
+    title: "wards and their trustee",
+    voters: 0,
+    hosts: 5,
+    range: "10.32.0.0/28",
+    first_group: &[0, 1, 2, 3],
+    ephemeral: &[2, 3, 4],
+    pod_hosts: &[1, 2, 3, 4],
+    allocations: 8,
+    removals: &[(0, 2), (1, 2), (0, 3), (1, 3), (1, 4)],
+    may_die: &[2, 3],
+    disconnections: 4,
+    old_records: false,
+    ..ALL
 };
 
 /// Three living nodes remove each other.
@@ -491,4 +520,22 @@ fn lost_acknowledgement_is_detected() {
 fn lost_write_is_detected() {
     let found = broken(GRANTS, Mutation::LosesWrite);
     assert!(found.contains("single owners"), "{found}");
+}
+
+#[test]
+fn removal_of_a_ward_while_a_node_is_absent() {
+    holds(WARD);
+    holds(Scenario { sync_all_records: false, separate_acks: true, crashes: 0, ..WARD });
+}
+
+#[test]
+fn random_walks_with_wards() {
+    walks(&WARDS);
+}
+
+/// Detected because the absent node loses an address that it got from the ward.
+#[test]
+fn lost_trustee_is_detected() {
+    let found = broken(Scenario { max_steps: 3 * SHORT, ..WARD }, Mutation::ForgetsTrustee);
+    assert!(found.contains("removals spare the others"), "{found}");
 }
