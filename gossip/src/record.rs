@@ -80,6 +80,20 @@ impl Kind {
         matches!(self, Self::OBJECT | Self::POD)
     }
 
+    /// Returns whether a restarted node has all records of this kind that it had before. Requests depend on this list.
+    pub(crate) fn is_restored(self) -> bool {
+        let single = [
+            Self::NODE,
+            Self::LEVELS,
+            Self::NETWORKS,
+            Self::LISTENER,
+            Self::EPHEMERAL,
+            Self::HOST,
+            Self::UPLINK,
+        ];
+        self.is_numbered() || self.is_permanent() || single.contains(&self)
+    }
+
     /// Returns whether all nodes keep records of this kind on disk, also after the origin has left.
     pub(crate) fn is_permanent(self) -> bool {
         matches!(self, Self::TRANSFER | Self::STATEMENT) || self.is_added_permanent()

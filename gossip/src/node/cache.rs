@@ -105,9 +105,6 @@ impl PeerCache {
 /// Returns whether a restarted node needs this record of another node.
 pub(super) fn is_cached(record: &Record) -> bool {
     match record.key().kind {
-        Kind::NODE | Kind::LEVELS | Kind::NETWORKS | Kind::LISTENER | Kind::EPHEMERAL => true,
-        // Policies name hosts by these addresses.
-        Kind::HOST | Kind::UPLINK => true,
         // A node that leaves without being in a ring writes no transfer, so only this record shows that it has left.
         // For a node in a ring, it shows which removals need not wait for that node.
         Kind::ALLOCATOR => {
@@ -115,6 +112,6 @@ pub(super) fn is_cached(record: &Record) -> bool {
                 |it: AllocatorRecord| it.has_resigned() || it.ring.is_some() && !it.tentative;
             record.value_as().ok().flatten().is_some_and(is_needed)
         }
-        kind => kind.is_numbered(),
+        kind => kind.is_restored() && !kind.is_permanent(),
     }
 }

@@ -26,7 +26,10 @@ impl Node {
             Ok(Message::Delta(delta)) => return self.handle_delta(from, delta, now),
             Ok(Message::Push(runs)) => return self.handle_push(from, runs, now),
             Ok(Message::Announcement(entries)) => self.handle_offers(from, entries, false, now),
-            Ok(Message::Request(records)) => self.handle_request(from, &records, now),
+            Ok(Message::Request(records)) => self.handle_request(from, &records, &[], now),
+            Ok(Message::RequestRest(records, restored)) => {
+                self.handle_request(from, &records, &restored, now)
+            }
             Ok(Message::Parent(is_parent)) => self.handle_parent(from, is_parent),
             Ok(Message::Clock(millis)) => self.handle_clock(from, millis, now),
             Ok(Message::Objects { hash, answer }) => self.handle_objects_hash(from, hash, answer),
@@ -198,6 +201,7 @@ impl Node {
                         // Either the sender does not know yet that the origin is no longer a member, or the certificate
                         // is missing here. The next comparison asks for all records, which include it.
                         self.store.reset_watermark(origin);
+                        self.fetches.restored.remove(&origin);
                     } else if let MessageError::Newer(_) = error {
                         self.stats.records_unknown_kind += 1;
                     } else {

@@ -28,6 +28,8 @@ pub(super) struct Fetches {
     counts: BTreeMap<PeerName, usize>,
     /// The origins that were requested, each with the time until which no other neighbour is asked.
     requested: BTreeMap<PeerName, Time>,
+    /// The highest version from the disk of each origin of which no delta has arrived since the start.
+    pub(super) restored: BTreeMap<PeerName, u64>,
 }
 
 /// The offers in one message.
@@ -107,6 +109,18 @@ impl Reply {
 }
 
 impl Node {
+    /// Remembers which records came from the disk, so that the first requests can leave them out. If the disk lacked one, the
+    /// fingerprints still differ after the reply, and the next request asks for all.
+    pub(super) fn note_restored(&mut self) {
+        for (name, origin) in self.store.origins() {
+            let is_whole = self.decoded.nodes.contains_key(&name) || self.rights.is_authority(name);
+            let restored =
+                origin.records().filter(|record| is_whole && record.key().kind.is_restored());
+            self.fetches.restored.extend(restored.map(|record| (name, record.version())).max());
+        }
+        self.fetches.restored.remove(&self.name);
+    }
+
     /// Handles the entries of a digest or an announcement.
     pub(super) fn handle_offers(
         &mut self,
@@ -220,8 +234,16 @@ impl Node {
         self.fetches
             .requested
             .extend(wanted.iter().take(room).map(|it| (PeerName::from_bytes(it.origin), until)));
-        for part in wanted.chunks(MAX_DIGEST_ENTRIES) {
-            self.send(from, &Message::Request(part.to_vec()));
+        for part in wanted.chunks(MAX_DIGEST_ENTRIES / 2) {
+            let restored = part.iter().filter_map(|&Version { origin, version: first }| {
+                let version = *self.fetches.restored.get(&PeerName::from_bytes(origin))?;
+                (version > first).then_some(Version { origin, version })
+            });
+            let message = match Vec::from_iter(restored) {
+                restored if restored.is_empty() => Message::Request(part.to_vec()),
+                restored => Message::RequestRest(part.to_vec(), restored),
+            };
+            self.send(from, &message);
         }
     }
 
@@ -246,7 +268,15 @@ impl Node {
     }
 
     /// Sends the records of each origin above a version, in as many messages as are allowed.
-    pub(super) fn handle_request(&mut self, to: PeerName, wanted: &[Version], now: Time) {
+    pub(super) fn handle_request(
+        &mut self,
+        to: PeerName,
+        wanted: &[Version],
+        restored: &[Version],
+        now: Time,
+    ) {
+        let restored = restored.iter().take(MAX_DIGEST_ENTRIES);
+        let restored = restored.map(|it| (PeerName::from_bytes(it.origin), it.version)).collect();
         let mut wanted: Vec<_> =
             wanted.iter().map(|it| (PeerName::from_bytes(it.origin), it.version)).collect();
         wanted.retain(|(origin, _)| *origin != self.name || self.own.is_reconciled(to));
@@ -260,10 +290,15 @@ impl Node {
             self.send(to, &Message::Announcement(vec![DigestEntry::nothing(&to)]));
         }
         let mut reply = Reply::default();
-        let is_complete = self.fill_reply(&mut reply, to, &wanted, now).is_some();
+        let is_complete = self.fill_reply(&mut reply, to, &wanted, &restored, now).is_some();
         let last = reply.messages.len().saturating_sub(1);
         for (at, delta) in reply.messages.into_iter().enumerate() {
             self.send(to, &Message::Delta(Delta { more: !is_complete && at == last, ..delta }));
+        }
+        if is_complete && !restored.is_empty() {
+            // Runs with gaps raise no watermarks, but equal fingerprints do.
+            let entries = restored.into_keys().map(|origin| self.store.entry(origin)).collect();
+            self.send(to, &Message::Announcement(entries));
         }
     }
 
@@ -273,6 +308,7 @@ impl Node {
         reply: &mut Reply,
         to: PeerName,
         wanted: &[(PeerName, u64)],
+        restored: &BTreeMap<PeerName, u64>,
         now: Time,
     ) -> Option<()> {
         let replies = &mut self.neighbours.get_mut(&to)?.replies;
@@ -288,7 +324,8 @@ impl Node {
         };
         // The neighbour may not know yet that these origins are members. It refuses a grant to an unknown node, so all
         // certificates come first.
-        let unknown = wanted.iter().filter(|(_, from)| *from == 0);
+        let unknown =
+            wanted.iter().filter(|(name, from)| *from == 0 && !restored.contains_key(name));
         for record in unknown.filter_map(|(name, _)| self.store.get(*name, &Key::of(Kind::NODE))) {
             if !may_send(record) {
                 return Some(());
@@ -297,7 +334,13 @@ impl Node {
         }
         for &(name, first) in wanted {
             let Some(origin) = self.store.origin(name) else { continue };
-            for record in origin.after(first) {
+            // The newest record shows that the request was answered.
+            let known =
+                restored.get(&name).map_or(0, |it| origin.newest().saturating_sub(1).min(*it));
+            for record in origin
+                .after(first)
+                .filter(|it| it.version() > known || !it.key().kind.is_restored())
+            {
                 // A restarted node waits for a run from 0 of its own records.
                 let from = if name == to { first } else { origin.previous(record.version()) };
                 if !may_send(record) {
@@ -322,6 +365,7 @@ impl Node {
             let is_whole = run.from == 0;
             for (record, is_new) in self.merge_run(run, from, true, now, &mut result) {
                 let origin = record.origin();
+                self.fetches.restored.remove(&origin);
                 if is_whole && origin == self.name && self.own.mark_reconciled(from) {
                     self.offer_own_records(from);
                 }

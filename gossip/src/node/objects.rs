@@ -316,6 +316,7 @@ impl Node {
             }
         }
         self.cache.mark_saved();
+        self.note_restored();
         self.settle(now);
         result
     }
