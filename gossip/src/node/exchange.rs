@@ -129,7 +129,7 @@ impl Node {
         let held = buckets
             .map(names_in_bucket)
             .flat_map(|names| self.store.origins_between(*names.start(), *names.end()));
-        let held = held.map(|(name, origin)| origin.entry(name));
+        let held = held.map(|(name, origin)| self.offered(origin.entry(name)));
         let declined =
             self.store.declined_between(low, high).map(|name| DigestEntry::declined(&name));
         let mut entries: Vec<DigestEntry> =

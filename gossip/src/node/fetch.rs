@@ -260,7 +260,9 @@ impl Node {
     pub(super) fn offer_own_records(&mut self, to: PeerName) {
         let message = if self.own.is_reconciled(to) {
             let origins = self.trust().authorities.iter().map(|it| it.0).chain([self.name]);
-            Message::Announcement(origins.map(|origin| self.store.entry(origin)).collect())
+            Message::Announcement(
+                origins.map(|origin| self.offered(self.store.entry(origin))).collect(),
+            )
         } else {
             Message::Request(vec![Version { origin: *self.name.as_bytes(), version: 0 }])
         };
@@ -297,7 +299,8 @@ impl Node {
         }
         if is_complete && !restored.is_empty() {
             // Runs with gaps raise no watermarks, but equal fingerprints do.
-            let entries = restored.into_keys().map(|origin| self.store.entry(origin)).collect();
+            let entries =
+                restored.into_keys().map(|origin| self.offered(self.store.entry(origin))).collect();
             self.send(to, &Message::Announcement(entries));
         }
     }

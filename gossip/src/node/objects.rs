@@ -20,16 +20,13 @@ use crate::{
     record::{Key, Kind, Record},
 };
 
-/// The version of a record, and the addresses of its Pod unless it is a tombstone.
-type EarlierPod = (u64, Option<Vec<IpAddr>>);
-
 /// A node's state of objects and Pods, in addition to their records.
 #[derive(Debug, Default)]
 pub(super) struct SharedState {
     pub(super) objects: Objects,
     pub(super) pods: Pods,
     /// The Pod records of earlier runs that neighbours have returned; `None` once this run publishes its Pods.
-    pub(super) earlier_pods: Option<BTreeMap<Slot, EarlierPod>>,
+    pub(super) earlier_pods: Option<BTreeMap<Slot, Record>>,
     /// The time of day at [`Time::START`], in milliseconds since the Unix epoch. It may be far off.
     epoch: u64,
     /// The time of day at which each absent node became unreachable, if this run has seen that.

@@ -3,12 +3,13 @@
 //! Other nodes apply records one by one. If a Pod moved to another slot, they would lose it for a moment, and cut its
 //! connections. The slots are not on disk, so a restarted node publishes no Pod until a neighbour has returned its earlier records.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use super::{Node, objects::read_pod};
 use crate::{
     PodInfo, Time, codec,
     limits::{MAX_POD, MAX_PODS},
+    message::DigestEntry,
     objects::slot_of,
     record::{Key, Kind, Record},
 };
@@ -67,23 +68,43 @@ impl Node {
         let (Some(earlier), Some(slot)) = (&mut self.shared.earlier_pods, slot) else {
             return false;
         };
-        let found = (record.version(), read_pod(record).ok().flatten().map(|pod| pod.addresses));
-        if earlier.get(&slot).is_none_or(|known| *known < found) {
-            earlier.insert(slot, found);
+        if earlier.get(&slot).is_none_or(|known| known.rank() < record.rank()) {
+            earlier.insert(slot, record.clone());
         }
         true
     }
 
+    /// Returns an entry as neighbours may see it. If the own records seemed complete while the Pods are missing from them, each
+    /// neighbour would request all of them to repair the difference.
+    pub(super) fn offered(&self, mut entry: DigestEntry) -> DigestEntry {
+        if self.shared.earlier_pods.is_some() && entry.origin == *self.name.as_bytes() {
+            entry.watermark = entry.watermark.min(entry.newest.saturating_sub(1));
+        }
+        entry
+    }
+
     /// Publishes the Pods after a restart, and withdraws those that have ended.
     pub(super) fn publish_pods_in_earlier_slots(&mut self) {
-        let Some(earlier) = self.shared.earlier_pods.take() else { return };
+        let Some(mut earlier) = self.shared.earlier_pods.take() else { return };
         let mut pods: BTreeMap<_, _> = earlier.keys().map(|slot| (*slot, None)).collect();
-        let slots =
-            earlier.into_iter().filter_map(|(slot, (_, addresses))| Some((addresses?, slot)));
+        let slots = earlier
+            .iter()
+            .filter_map(|(slot, record)| Some((read_pod(record).ok()??.addresses, *slot)));
         let renumbered = self.shared.pods.renumber(self.name, slots.collect());
         pods.extend(renumbered.into_iter().map(|(slot, pod)| (slot, Some(pod))));
         for (slot, value) in pods {
-            self.stage(Key::numbered(Kind::POD, slot), value);
+            // With a new version, all nodes would download, verify and save the same Pod again.
+            match earlier
+                .remove(&slot)
+                .filter(|record| record.value() == value.as_deref())
+                .map(Arc::new)
+            {
+                Some(record) if self.store.merge(Arc::clone(&record)).is_ok() => {
+                    self.apply(&record, self.last_input);
+                    self.spread.announce(self.name, Vec::new());
+                }
+                _ => self.stage(Key::numbered(Kind::POD, slot), value),
+            }
         }
     }
 }

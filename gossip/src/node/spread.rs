@@ -187,8 +187,9 @@ impl Node {
         }
         if self.spread.announce_at.take_if(|at| *at <= now).is_some() {
             let new = std::mem::take(&mut self.spread.unannounced).into_iter();
-            let new: Vec<_> =
-                new.map(|(origin, known)| (self.store.entry(origin), known)).collect();
+            let new: Vec<_> = new
+                .map(|(origin, known)| (self.offered(self.store.entry(origin)), known))
+                .collect();
             self.spread.paused_until = now + busy_delay(new.len());
             let neighbours: Vec<PeerName> = self.neighbours.keys().copied().collect();
             for peer in neighbours {
