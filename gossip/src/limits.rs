@@ -119,8 +119,9 @@ pub(crate) const MAX_LATENESS: i128 = 250;
 /// The number of milliseconds by which each message may raise the usual delay, because clocks drift and paths change.
 pub(crate) const CLOCK_DRIFT: i128 = 10;
 
-/// The time for which a deletion is kept while no member is absent, in milliseconds: a week.
-pub(crate) const MIN_DELETION_AGE: u64 = 7 * 24 * 60 * 60 * 1000;
+/// The time by which a deletion must precede the absence of a member to count as known there, in milliseconds. A metered node
+/// compares its records four times in it.
+pub(crate) const MIN_DELETION_AGE: u64 = 60 * 60 * 1000;
 
 /// The delay before changes to other nodes' objects are written to disk, so that several are written together.
 pub(crate) const CACHE_OBJECTS_DELAY: Duration = Duration::from_secs(1);

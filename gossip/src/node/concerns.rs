@@ -67,6 +67,7 @@ impl Node {
                 "the disk lost writes of an earlier run; they were restored from other nodes";
             add(Concern::LostWrites, cause.into());
         }
+        self.slots_warning().into_iter().for_each(|it| add(Concern::Full, it));
         let percent = self.log_size() / (MAX_STATEMENT_BYTES / 100);
         if percent >= 75 {
             let cause = format!("the log of removals and revocations is {percent} % full");

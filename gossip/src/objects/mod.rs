@@ -87,7 +87,7 @@ pub(crate) struct Objects {
     own: BTreeMap<Slot, OwnObject>,
     own_slots: BTreeMap<ObjectKey, Slot>,
     own_bytes: usize,
-    /// The time of day since which a member is absent, if any is. Deletions do not age after it.
+    /// The time of day since which a member is absent, if any is. It may lack later deletions.
     pub(crate) first_absence: Option<u64>,
 }
 
@@ -239,7 +239,7 @@ impl Objects {
             values.iter().filter_map(|value| self.own_slots.get(&value.key)).copied().collect();
         let added: usize = values.iter().map(|value| codec::encode(value).len()).sum();
         let is_roomy = self.own_bytes + added <= MAX_OBJECT_BYTES / 2;
-        let mut free = self.free_slots(me, is_roomy, wall);
+        let mut free = self.free_slots(me, is_roomy, self.first_absence, wall);
         let mut bytes = self.own_bytes + added;
         let mut planned = Vec::new();
         for value in values {
@@ -270,7 +270,13 @@ impl Objects {
 
     /// Returns the slots that can be reused without losing information, the best ones first. While there is room, unused
     /// ones are best: nodes that do not get the version which overruled another one still need that.
-    fn free_slots(&self, me: PeerName, is_roomy: bool, wall: u64) -> impl Iterator<Item = Slot> {
+    fn free_slots(
+        &self,
+        me: PeerName,
+        is_roomy: bool,
+        first_absence: Option<u64>,
+        wall: u64,
+    ) -> impl Iterator<Item = Slot> {
         let rank = |stamp, name| (is_acceptable(stamp, wall), stamp, name);
         // Compare with acceptable stamps only. A stamp that was set aside may count later.
         let overruled = |slot: &Slot, own: &OwnObject| {
@@ -285,11 +291,13 @@ impl Objects {
             self.own.iter().partition(|(slot, own)| overruled(slot, own));
         let unused = (0..MAX_OBJECTS).filter(|slot| !self.own.contains_key(slot));
         let unused: Vec<Slot> = unused.collect();
-        // Deletions that are old enough for all nodes to know them, and that no other version needs.
-        let all_present = self.first_absence.map_or(wall, |since| since.min(wall));
+        // Deletions that all members know, and that no other version needs.
         let mut settled: Vec<(Stamp, Slot)> = kept
             .into_iter()
-            .filter(|(_, own)| own.deleted && is_older(own.stamp, all_present))
+            .filter(|(_, own)| {
+                own.deleted
+                    && first_absence.is_none_or(|since| is_older(own.stamp, since.min(wall)))
+            })
             .filter(|(slot, own)| {
                 let alone = |places: &Versions| {
                     places.keys().all(|place| *place == Place::Record((me, **slot)))
@@ -302,6 +310,23 @@ impl Objects {
         let overruled: Vec<Slot> = overruled.into_iter().map(|(slot, _)| *slot).collect();
         let (first, second) = if is_roomy { (unused, overruled) } else { (overruled, unused) };
         first.into_iter().chain(second).chain(settled.into_iter().map(|(_, slot)| slot))
+    }
+
+    /// Returns the number of further objects that the node `me` can write, and that of its deletions which take up a slot,
+    /// if less than a quarter of its slots is left.
+    pub(crate) fn shortage(
+        &self,
+        me: PeerName,
+        first_absence: impl FnOnce() -> Option<u64>,
+        wall: u64,
+    ) -> Option<(usize, usize)> {
+        let most = usize::from(MAX_OBJECTS);
+        if self.own.len() <= most - most / 4 {
+            return None;
+        }
+        let free: BTreeSet<Slot> = self.free_slots(me, true, first_absence(), wall).collect();
+        let deleted = self.own.iter().filter(|(slot, own)| own.deleted && !free.contains(slot));
+        (free.len() < most / 4).then(|| (free.len(), deleted.count()))
     }
 
     /// Returns an unused slot for an object that lost its own.

@@ -186,7 +186,9 @@ fn deletions_are_kept_while_older_versions_exist() {
         write(&mut objects, me, &format!("o{n:04}"), None, u64::from(n) + 1);
     }
     let more = |objects: &Objects, wall| objects.plan(me, vec![(key("more"), None)], wall);
+    objects.first_absence = Some(MIN_DELETION_AGE);
     assert_eq!(more(&objects, DAY), Err(ObjectError::TooMany));
+    objects.first_absence = None;
     // Another node still has an old version of the first object, so its deletion must stay.
     objects.set((node(2), 0), Some(value("o0000", 0, 0, Some("old"))));
     objects.set((node(2), 1), Some(value("o0001", 0, 0, Some("old"))));

@@ -132,10 +132,24 @@ fn node_that_was_away_for_weeks_revives_no_deleted_object() {
         mesh.nodes[0].write_objects(vec![(key("more"), Some(vec![]))], mesh.now).map(drop)
     };
     let while_away = one_more(&mut mesh);
+    let warning = mesh.nodes[0].slots_warning().unwrap().to_string();
+    assert!(warning.contains("keeps 4096 deletions for absent nodes"), "{warning}");
     mesh.connect(0, 1);
     mesh.pass(5 * SECOND);
     mesh.everyone("allow", None);
     assert_eq!([while_away, one_more(&mut mesh)], [Err(ObjectError::TooMany), Ok(())]);
     mesh.pass(SECOND);
     mesh.everyone("allow", None);
+}
+
+#[test]
+fn deletions_that_all_members_have_take_no_room() {
+    let mut mesh = row(2);
+    let all = (0..MAX_OBJECTS).map(|number| (key(&number.to_string()), None));
+    mesh.nodes[0].write_objects(all.collect(), mesh.now).unwrap();
+    mesh.pass(SECOND);
+    assert_eq!(mesh.nodes[0].slots_warning(), None);
+    write(&mut mesh.nodes[0], "more", Some("1"), mesh.now);
+    mesh.pass(SECOND);
+    mesh.everyone("more", Some("1"));
 }
