@@ -97,9 +97,13 @@ impl Node {
         self.links.is_working(peer) && is_direct(self.name, peer) && is_direct(peer, self.name)
     }
 
-    /// Returns the number of working links that `peer` reports.
+    /// Returns the number of direct links that `peer` reports. Relayed ones depend on these.
     pub fn link_count(&self, peer: PeerName) -> usize {
-        self.topology.links_of(peer).iter().filter(|link| link.state.is_established()).count()
+        self.topology
+            .links_of(peer)
+            .iter()
+            .filter(|link| matches!(link.state, LinkState::Direct(_)))
+            .count()
     }
 
     /// Returns the nickname of `peer`, if its record has arrived. One in its certificate wins over its own choice.
