@@ -56,10 +56,12 @@ impl Feature {
     pub const NETWORKS: Self = Self { level: Level(4), name: "networks", release: "0.3.0" };
     /// Nodes enforce the ClusterNetworkPolicies among the shared objects.
     pub const TIERS: Self = Self { level: Level(5), name: "tiers", release: "0.4.0" };
+    /// A token may admit several nodes. Nodes that support this level also answer small knocks.
+    pub const FLEETS: Self = Self { level: Level(6), name: "fleets", release: "0.5.0" };
 
     /// All features, by level.
-    pub const ALL: [Self; 5] =
-        [Self::BASE, Self::EXTENSIONS, Self::MOVES, Self::NETWORKS, Self::TIERS];
+    pub const ALL: [Self; 6] =
+        [Self::BASE, Self::EXTENSIONS, Self::MOVES, Self::NETWORKS, Self::TIERS, Self::FLEETS];
 }
 
 /// The feature levels of a node.

@@ -33,6 +33,7 @@ mod message;
 mod node;
 mod objects;
 mod record;
+mod reusable;
 mod statement;
 mod stats;
 mod store;
@@ -68,6 +69,7 @@ pub use crate::{
         WriteId,
     },
     record::{Key, Kind, Record, RecordError, RecordPool, SignedRecord},
+    reusable::ReusableToken,
     statement::{LogEntry, Scope, Statement, sign_order_again},
     stats::Stats,
     time::Time,

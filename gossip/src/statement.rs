@@ -6,10 +6,10 @@
 
 use bincode::{Decode, Encode};
 use sha2::{Digest as _, Sha256};
-use weft_crypto::{Authority, AuthorityKey, Certificate, PeerName};
+use weft_crypto::{Authority, AuthorityKey, Certificate, PeerName, Permit};
 
 use crate::{
-    Feature, Level, ObjectWrite,
+    Feature, Level, ObjectWrite, ReusableToken,
     codec::{self, DecodeError},
     ipam::{Order, OrderContent, OrderId},
     membership::{check_text, cut_text},
@@ -36,6 +36,8 @@ pub enum Statement {
     Vouch(Scope, Vec<CertificateId>),
     /// A version of a shared object.
     Object(Box<ObjectWrite>),
+    /// A token that admits several nodes, until a [`Self::Vouch`] for it cancels it.
+    Token(Box<ReusableToken>),
     /// A statement of a later release. It is kept and passed on, but has no effect here.
     Unknown,
 }
@@ -89,6 +91,7 @@ enum What {
     VouchSponsor([u8; 32], Vec<CertificateId>),
     VouchToken([u8; 32], Vec<CertificateId>),
     Object(ObjectWrite),
+    Token(Vec<Vec<u8>>, u32),
 }
 
 /// The number of a variant of [`What`] that no release will have.
@@ -155,6 +158,7 @@ impl Statement {
             Self::Admit(_, it) if it.permit().terms().rights.has_limits() => {
                 Feature::EXTENSIONS.level
             }
+            Self::Token(_) => Feature::FLEETS.level,
             Self::Vouch(..) | Self::Object(_) => Feature::EXTENSIONS.level,
             Self::Revoke(_)
             | Self::Order(_)
@@ -188,6 +192,9 @@ impl Statement {
             }
             Self::Vouch(Scope::Token(key), ids) => What::VouchToken(*key.as_bytes(), ids.clone()),
             Self::Object(write) => What::Object(ObjectWrite::clone(write)),
+            Self::Token(token) => {
+                What::Token(token.permits().map(Permit::encode).collect(), token.max_nodes())
+            }
             Self::Unknown => return None,
         })
     }
@@ -208,6 +215,12 @@ impl From<What> for Statement {
                 Some(certificate) => Self::Admit(PeerName::from_bytes(node), Box::new(certificate)),
                 None => Self::Unknown,
             },
+            What::Token(permits, max_nodes) => {
+                let permits =
+                    permits.iter().map(|bytes| Permit::decode(bytes)).collect::<Option<_>>();
+                let token = permits.and_then(|permits| ReusableToken::new(permits, max_nodes));
+                token.map_or(Self::Unknown, |token| Self::Token(token.into()))
+            }
             What::Succeed(key, members) => {
                 Self::Succeed { authority: AuthorityKey(PeerName::from_bytes(key)), members }
             }

@@ -6,7 +6,7 @@ use thiserror::Error;
 use weft_crypto::{Authority, AuthorityKey, Certificate, PeerName, Rights, Secrets};
 
 use crate::{
-    Credentials, Join,
+    Credentials, Join, ReusableToken,
     credentials::rights_in,
     statement::{CertificateId, LogEntry, Scope, Statement},
 };
@@ -27,6 +27,8 @@ pub struct Trust {
     pub(crate) revoked: BTreeSet<PeerName>,
     /// The groups of sponsors' certificates that are void, each with its exceptions.
     pub(crate) vouched: BTreeMap<Scope, BTreeSet<CertificateId>>,
+    /// The reusable tokens by their keys, also expired and cancelled ones.
+    pub(crate) reusable: BTreeMap<PeerName, ReusableToken>,
     /// Authorities that will replace an accepted one as soon as all their certificates have arrived.
     pub(crate) successors: BTreeSet<AuthorityKey>,
 }
@@ -109,6 +111,9 @@ impl Trust {
                 Statement::Vouch(scope, certificates) => {
                     self.vouched.entry(*scope).or_default().extend(certificates);
                 }
+                Statement::Token(token) => {
+                    self.reusable.insert(token.terms().key, ReusableToken::clone(token));
+                }
                 Statement::Order(_)
                 | Statement::Succeed { .. }
                 | Statement::Object(_)
@@ -127,6 +132,16 @@ impl Trust {
     /// Returns the accepted authorities for which this node can sign.
     pub(crate) fn signers(&self) -> impl Iterator<Item = &Authority> {
         self.signers.iter().filter(|authority| self.authorities.contains(&authority.key()))
+    }
+
+    /// Returns the reusable tokens by their keys, also expired and cancelled ones.
+    pub fn reusable_tokens(&self) -> &BTreeMap<PeerName, ReusableToken> {
+        &self.reusable
+    }
+
+    /// Returns whether new certificates for a token would be void.
+    pub fn is_cancelled(&self, token: PeerName) -> bool {
+        self.vouched.contains_key(&Scope::Token(token))
     }
 
     /// Returns the nodes whose membership was revoked.

@@ -118,7 +118,12 @@ impl Ipam {
     ) -> bool {
         let to = self.receiver_for(requester);
         let is_useful = to == requester || self.reachable.contains(&to) && !self.is_removed(to);
+        let pool = self.address_space.pool_of(range.start, range.end);
+        let fits = pool.is_some_and(|(_, pool)| {
+            range.end - range.start < self.share_left(requester, pool)(self.config.name)
+        });
         if !is_useful
+            || !fits
             || !self.has_room_for(to, is_move)
             || !self.write(TransferKind::Grant { to: *to.as_bytes(), range })
         {
@@ -148,6 +153,7 @@ impl Ipam {
             return 0;
         }
         let most = half.min(u128::from(part.count)).min(owns.max(u128::from(pool.first_block())));
+        let most = most.min(self.share_left(requester, pool)(self.config.name));
         let spare = free.saturating_sub(pool.reserve(self.is_ephemeral));
         let keeps_reserve = !self.is_ephemeral && self.trustee_of(requester).is_some();
         match owns {
@@ -249,12 +255,17 @@ impl Ipam {
     /// last time come last, and lasting nodes with more than their reserve come first. The lower name wins between equals.
     fn choose_granter(&self, needs: &[PoolRequest]) -> Option<PeerName> {
         let first = most_needed(needs)?;
-        let reserve = self.address_space.get(first)?.reserve(false);
+        let pool = self.address_space.get(first)?;
+        let (reserve, share_left) = (pool.reserve(false), self.share_left(self.config.name, pool));
         self.reachable
             .nodes()
             .iter()
             .filter_map(|name| Some((name, self.peers.get(name)?)))
-            .filter(|(name, _)| !self.outgoing.was_tried(**name) && self.can_grant(**name, needs))
+            .filter(|(name, _)| {
+                !self.outgoing.was_tried(**name)
+                    && self.can_grant(**name, needs)
+                    && share_left(**name) > 0
+            })
             .max_by_key(|(name, peer)| {
                 let free = peer.record.free.get(first).copied().unwrap_or(0);
                 let is_stocked = peer.record.trustee.0.is_none() && u128::from(free) > reserve;

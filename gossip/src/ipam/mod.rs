@@ -29,6 +29,7 @@ mod removal;
 mod request;
 mod ring;
 mod room;
+mod shares;
 mod snapshot;
 mod specific;
 mod status;
@@ -116,6 +117,7 @@ pub struct Ipam {
     in_batch: bool,
     local: LocalAddresses,
     kept: kept::Kept,
+    shares: shares::Shares,
     queue: RequestQueue,
     outgoing: OutgoingRequest,
     specific: SpecificRequests,

@@ -169,6 +169,11 @@ impl Ipam {
         })
     }
 
+    /// Returns the removed nodes, whether or not their removal is complete.
+    pub fn removed(&self) -> impl Iterator<Item = PeerName> {
+        self.removals.all().iter().map(|(removal, _)| removal.node)
+    }
+
     /// Returns the nodes whose removal is complete, the latest first.
     pub(crate) fn removed_nodes(&self) -> impl Iterator<Item = PeerName> {
         let closed = self.removals.all().iter().filter(|(_, it)| matches!(it, Progress::Closed(_)));

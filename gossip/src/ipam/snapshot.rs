@@ -70,6 +70,7 @@ impl Ipam {
             queue: RequestQueue::default(),
             outgoing: OutgoingRequest::after(saved.request_seq),
             kept: Default::default(),
+            shares: Default::default(),
             specific: SpecificRequests::default(),
             has_moves: false,
             incoming: IncomingRequests::restore(&saved.served),

@@ -101,6 +101,9 @@ impl Node {
                 let before = self.decoded.nodes.remove(&origin);
                 self.events.push_back(Event::MemberChanged(origin));
                 if let Some(node) = record.content::<NodeRecord>()? {
+                    let joins = node.credentials.0.iter().filter_map(|shown| shown.join.as_deref());
+                    let accepted = joins.filter(|join| self.rights.trust().accepts_join(join));
+                    accepted.for_each(|join| self.ipam.add_token(origin, join.token));
                     let info = node.info.as_ref().map_err(|why| *why)?;
                     let differs = |before: &NodeInfo| {
                         (before.boot_id, &before.copies) != (info.boot_id, &info.copies)

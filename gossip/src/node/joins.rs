@@ -26,15 +26,20 @@ impl Node {
         joins.into_iter()
     }
 
-    /// Returns the tokens that several members have used, each with its sponsor and these members.
+    /// Returns the tokens that more members have used than honest sponsors admit, each with its sponsor and these members.
     pub(super) fn reused_tokens(&self) -> BTreeMap<PeerName, (PeerName, Vec<PeerName>)> {
         let mut tokens = BTreeMap::new();
         for (name, join) in self.joins() {
             tokens.entry(join.token).or_insert((join.sponsor, Vec::new())).1.push(name);
         }
-        tokens.retain(|_, (_, users)| {
+        tokens.retain(|key, (_, users)| {
             users.dedup();
-            users.len() > 1 && users.iter().any(|user| !self.trust().admitted.contains_key(user))
+            let reusable = self.trust().reusable.get(key);
+            users.retain(|user| reusable.is_none() || !self.ipam.is_removed(*user));
+            // Sponsors that do not reach each other count separately.
+            let most = reusable
+                .map_or(1, |it| it.permits().count().saturating_mul(it.max_nodes() as usize));
+            users.len() > most && users.iter().any(|user| !self.trust().admitted.contains_key(user))
         });
         tokens
     }

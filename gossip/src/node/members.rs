@@ -284,6 +284,7 @@ impl Node {
             Statement::Revoke(_)
             | Statement::Admit(..)
             | Statement::Succeed { .. }
+            | Statement::Token(_)
             | Statement::Vouch(..) => {}
         }
         let was_locked = self.trust().is_locked();
@@ -322,6 +323,7 @@ impl Node {
             self.reload_signed_objects(now);
         }
         self.update_own_rights(now);
+        self.ipam.set_reusable(self.rights.trust().reusable.keys().copied().collect());
         self.ipam.set_confirmed_only(self.rights.trust().signers().next().is_none());
         self.events.push_back(Event::TrustChanged);
         let us = self.name;
@@ -421,6 +423,7 @@ pub(super) fn check_statement(record: &Record) -> Result<(), MessageError> {
     let is_valid = LogEntry::read(record).is_some_and(|entry| match &entry.statement {
         Statement::Admit(node, certificate) => certificate.verify(*node).is_ok(),
         Statement::Object(write) => write.is_valid(),
+        Statement::Token(token) => token.is_signed_by(entry.authority),
         Statement::Revoke(_)
         | Statement::Vouch(..)
         | Statement::Order(_)

@@ -81,7 +81,10 @@ impl PermanentRecords {
                 self.recent.push_front(Arc::clone(record));
                 self.recent.truncate(URGENT_STATEMENTS);
             }
-            Statement::Admit(..) | Statement::Object(_) | Statement::Unknown => {}
+            Statement::Admit(..)
+            | Statement::Object(_)
+            | Statement::Token(_)
+            | Statement::Unknown => {}
         }
         if !matches!(
             entry.statement,

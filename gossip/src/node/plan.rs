@@ -17,6 +17,8 @@ pub struct MembershipChange {
     pub revoked: BTreeSet<PeerName>,
     /// The members that lose the right to write objects.
     pub demoted: BTreeSet<PeerName>,
+    /// The keys of reusable tokens that admit nobody any more.
+    pub cancelled: BTreeSet<PeerName>,
     /// Whether a new authority takes over. It must sign the plan.
     pub is_succession: bool,
 }
@@ -52,8 +54,11 @@ impl Node {
         if change.is_succession {
             // All members get new certificates.
             plan.statements.push(Statement::Vouch(Scope::WithoutProof, Vec::new()));
-        } else if self.trust().is_locked() || !change.revoked.is_empty() {
-            self.plan_vouches(&change.revoked, &mut plan);
+        } else if self.trust().is_locked()
+            || !change.revoked.is_empty()
+            || !change.cancelled.is_empty()
+        {
+            self.plan_vouches(change, &mut plan);
         }
         let loses_right = |node: &PeerName| {
             change.revoked.contains(node)
@@ -73,12 +78,18 @@ impl Node {
         plan
     }
 
-    fn plan_vouches(&self, revoked: &BTreeSet<PeerName>, plan: &mut Plan) {
+    fn plan_vouches(
+        &self,
+        MembershipChange { revoked, cancelled, .. }: &MembershipChange,
+        plan: &mut Plan,
+    ) {
         let joins: Vec<_> = self.joins().collect();
         let mut scopes: BTreeSet<Scope> = revoked.iter().copied().map(Scope::Sponsor).collect();
         // A revoked node still has its token, and could ask a captured sponsor for a second certificate.
         let own = joins.iter().filter(|(name, _)| revoked.contains(name));
-        scopes.extend(own.map(|(_, join)| Scope::Token(join.token)));
+        let spent =
+            own.map(|(_, join)| join.token).filter(|it| !self.trust().reusable.contains_key(it));
+        scopes.extend(spent.chain(cancelled.iter().copied()).map(Scope::Token));
         if !self.trust().vouched.contains_key(&Scope::WithoutProof) {
             scopes.insert(Scope::WithoutProof);
             scopes.extend(self.trust().revoked.iter().copied().map(Scope::Sponsor));

@@ -43,6 +43,23 @@ pub struct Membership {
     /// The signed orders about the address ring, in hex. A new authority must sign them again.
     #[serde(default)]
     pub orders: Vec<String>,
+    /// The other members that could redeem a reusable token, the best ones first.
+    #[serde(default)]
+    pub sponsors: Vec<Sponsor>,
+    /// The reusable tokens, also expired and cancelled ones.
+    #[serde(default)]
+    pub tokens: Vec<Token>,
+}
+
+/// A member that could redeem a reusable token.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sponsor {
+    /// The full name.
+    pub peer: String,
+    /// The addresses and URLs at which others reach it.
+    pub addresses: Vec<String>,
+    /// Whether it is chosen by default: it is lasting and unmetered, accepts dials, and has not joined with such a token itself.
+    pub suitable: bool,
 }
 
 /// Requests orders about the address ring, which an operator then signs: a removal of nodes, or a merge.
@@ -64,6 +81,8 @@ pub struct MembershipChange {
     pub revoked: Vec<String>,
     /// The full names of the members that lose the right to write policies.
     pub demoted: Vec<String>,
+    /// The IDs of the reusable tokens to cancel.
+    pub cancelled: Vec<String>,
     /// Whether a new secret replaces the present one.
     pub succession: bool,
 }
@@ -129,8 +148,10 @@ pub struct Member {
     /// Whether its certificate prescribes the nickname.
     #[serde(default)]
     pub fixed_nickname: bool,
-    /// The full name of the member on which its join token was created, if it joined with one.
+    /// The full name of the member that redeemed its join token, if it joined with one.
     pub sponsor: Option<String>,
+    /// The ID of that token.
+    pub token: Option<String>,
 }
 
 fn unlimited() -> bool {
@@ -144,7 +165,7 @@ pub struct PermitRequest {
     pub permit: String,
 }
 
-/// A join token that was created on this node. It contains nothing with which a host could join.
+/// A join token. It contains nothing with which a host could join.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
     /// The public part of its one-time key, in hex.
@@ -163,6 +184,21 @@ pub struct Token {
     pub outside_sources: bool,
     /// The prefixes within which the new node may announce networks in a locked mesh.
     pub networks: Vec<ipnet::IpNet>,
+    /// Set if it admits several nodes.
+    pub reusable: Option<Reuse>,
+}
+
+/// The state of a reusable token.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reuse {
+    /// The number of its members that were not removed.
+    pub nodes: usize,
+    /// The number of these at which it admits no further one.
+    pub max_nodes: u32,
+    /// The full names of the members that redeem it.
+    pub sponsors: Vec<String>,
+    /// Whether it was cancelled.
+    pub cancelled: bool,
 }
 
 /// Cancels unused tokens: all of them, or none if one is unknown or used.
@@ -193,7 +229,7 @@ pub struct LogEntry {
     /// The first bytes of the authority's public key, in hex.
     pub authority: String,
     /// The kind of statement: `revoke`, `remove`, `merge`, `confirm`, `admit`, `succeed`, `join`, `close-sponsor`,
-    /// `close-token`, `require-proof`, `apply`, `delete`, or `unknown` for one of a newer release.
+    /// `token`, `close-token`, `require-proof`, `apply`, `delete`, or `unknown` for one of a newer release.
     pub action: String,
     /// The full name of the node, or the public key of the new authority.
     pub subject: String,

@@ -66,6 +66,12 @@ impl Invitation {
         Ok(Self { peers, ranges })
     }
 
+    /// Adds the addresses and URLs of another member.
+    pub(super) fn add(&mut self, addresses: &[String], port: u16) {
+        let parsed = addresses.iter().filter_map(|text| text.parse::<PeerAddr>().ok());
+        self.peers.extend(parsed.map(|address| address.for_token(port)));
+    }
+
     /// Prints the command for the new host. The token is the last word on stdout.
     pub(super) fn print(self, key: OneTimeKey, authority: AuthorityKey) -> Result<(), Failure> {
         if self.ranges != [DEFAULT_RANGE] {

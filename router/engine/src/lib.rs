@@ -89,6 +89,7 @@ pub use link::{
     virtual_address,
 };
 use membership::Membership;
+pub use membership::tokens::{describe_token, reusable_tokens, token_members};
 pub use membership::{SavedMembership, plan_orders, reset_notes, statement_log};
 pub use mesh::{
     Fault, LinkDecision, LinkInfo, Listening, Mesh, PeerLink, PeerPaths, Presence, SavedClaims,

@@ -1,8 +1,10 @@
-//! The permits with which this node may admit others. Each admits one node.
+//! The permits with which this node may admit others. Each admits one node, unless its token is [`reusable`].
 //!
 //! A permit names this node as its sponsor, so no other node can use it, and a file here is enough to prevent a second
 //! use. The file is written before the new node receives its certificate. A new node that did not receive the reply asks
 //! again, and gets the same certificate.
+
+mod reusable;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,17 +12,21 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tracing::{info, warn};
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::members::Token;
-use weft_crypto::{Certificate, Identity, PeerName, Permit, Terms};
+use weft_crypto::{Certificate, Identity, PeerName, Permit};
 use weft_gossip::{Feature, Node};
 
-use super::links::{Answer, Redemption};
+use super::links::{Answer, NO_MEMBER, Redemption, UNKNOWN_TOKEN};
 use super::store::{self, PERMITS, StoreError};
+use reusable::{Admissions, Offer};
 
 /// The maximum number of permits that are kept. Expired ones go first.
 const MAX_PERMITS: usize = 1000;
 
 /// The minimum number of digits by which a token is named.
 const SHORT_ID: usize = 10;
+
+const EXPIRED: &str =
+    "the token has expired: create a new one. If it is new, compare the clocks of the two hosts";
 
 /// A permit, and the certificate of the node that used it.
 #[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
@@ -30,8 +36,10 @@ struct Entry {
 }
 
 /// The standing of this node and of a new one that asks it for a certificate.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 pub(super) enum Standing {
+    /// The token is reusable, and this node is one of its sponsors.
+    Reusable(Box<Offer>),
     /// This node is no member any more.
     SponsorRevoked,
     /// The new node's key was revoked.
@@ -44,11 +52,13 @@ pub(super) enum Standing {
 }
 
 impl Standing {
-    pub(super) fn of(node: &Node, newcomer: PeerName) -> Self {
+    pub(super) fn of(node: &Node, redemption: &Redemption) -> Self {
         if node.rights_of(node.name()).is_none() {
             Self::SponsorRevoked
-        } else if node.trust().is_revoked(newcomer) {
+        } else if node.trust().is_revoked(redemption.node) {
             Self::NodeRevoked
+        } else if let Some(offer) = Offer::of(node, redemption.key) {
+            Self::Reusable(offer.into())
         } else {
             Self::Good { with_proof: node.mesh_level() >= Feature::EXTENSIONS.level }
         }
@@ -61,13 +71,19 @@ pub(super) struct Permits {
     dir: PathBuf,
     identity: Arc<Identity>,
     entries: Mutex<Vec<Entry>>,
+    admissions: Mutex<Admissions>,
 }
 
 impl Permits {
     /// Reads the permits in the data directory.
     pub(super) fn load(dir: PathBuf, identity: Arc<Identity>) -> Result<Self, StoreError> {
         let entries = store::read_json(&dir, PERMITS)?.unwrap_or_default();
-        Ok(Self { dir, identity, entries: Mutex::new(entries) })
+        Ok(Self {
+            admissions: Mutex::new(Admissions::load(&dir)?),
+            dir,
+            identity,
+            entries: Mutex::new(entries),
+        })
     }
 
     /// Adds a permit. It is on disk when this returns.
@@ -125,9 +141,15 @@ impl Permits {
         unix_time: u64,
     ) -> Answer {
         let with_proof = match standing {
-            Standing::SponsorRevoked => {
-                return Err("the node that created the token is no member any more: create a new token on another one"
-                    .to_owned());
+            Standing::SponsorRevoked => return Err(NO_MEMBER.to_owned()),
+            Standing::Reusable(offer) => {
+                let mut admissions = self.admissions.lock().unwrap_or_else(PoisonError::into_inner);
+                return admissions.admit(
+                    &offer,
+                    &self.identity,
+                    (redemption.node, &redemption.signature),
+                    unix_time,
+                );
             }
             Standing::NodeRevoked => {
                 return Err(
@@ -139,21 +161,16 @@ impl Permits {
         let node = redemption.node.to_string();
         let certificate = self.change(|entries| {
             let entry = entries.iter_mut().find(|entry| entry.key() == Some(redemption.key));
-            let entry = entry.ok_or(
-                "this member does not know the token: it has expired, was cancelled, or was created \
-                 on another member; create a new one",
-            )?;
+            let entry = entry.ok_or(UNKNOWN_TOKEN)?;
             if let Some((user, certificate)) = &entry.used {
                 if *user == node {
                     return Certificate::decode(certificate).ok_or_else(damaged);
                 }
                 warn!(node, "refused a join token that was used before");
-                return Err("the token was used before: each token admits one node".to_owned());
+                return Err("the token was used before: each token admits one node, unless it was created with --reusable".to_owned());
             }
             if entry.is_expired(unix_time) {
-                return Err("the token has expired: create a new one. If it is new, compare the \
-                            clocks of the two hosts"
-                    .to_owned());
+                return Err(EXPIRED.to_owned());
             }
             let permit = Permit::decode(&entry.permit).ok_or_else(damaged)?;
             let at = (with_proof || permit.terms().needs_proof).then_some(unix_time);
@@ -191,17 +208,8 @@ impl Entry {
 
     fn token(&self) -> Option<Token> {
         let permit = Permit::decode(&self.permit)?;
-        let Terms { key, rights, sponsor, .. } = permit.terms().clone();
-        Some(Token {
-            id: key.to_string(),
-            expires: sponsor?.1,
-            used_by: self.used.as_ref().map(|(node, _)| node.clone()),
-            nickname: Some(rights.nickname).filter(|it| !it.is_empty()),
-            policies: rights.policies,
-            namespaces: rights.namespaces.map(Vec::from_iter),
-            outside_sources: rights.outside_sources,
-            networks: Vec::from_iter(rights.networks),
-        })
+        let used_by = self.used.as_ref().map(|(node, _)| node.clone());
+        Some(Token { used_by, ..weft_engine::describe_token(permit.terms())? })
     }
 
     fn is_expired(&self, unix_time: u64) -> bool {
@@ -241,7 +249,7 @@ fn damaged() -> String {
 
 #[cfg(test)]
 mod tests {
-    use weft_crypto::{MeshSecret, OneTimeKey, Rights};
+    use weft_crypto::{MeshSecret, OneTimeKey, Rights, Terms};
 
     use super::*;
 

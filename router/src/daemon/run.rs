@@ -167,7 +167,7 @@ impl Running {
             }
             LinkEvent::Redeem { redemption } => {
                 let (permits, unix_time) = (self.parts.permits.clone(), Clock::unix_seconds());
-                let standing = Standing::of(engine.gossip(), redemption.node);
+                let standing = Standing::of(engine.gossip(), &redemption);
                 tokio::spawn(async move {
                     let work =
                         move || (permits.redeem(&redemption, standing, unix_time), redemption);

@@ -254,3 +254,18 @@ fn silent_granter_is_asked_last() {
     }
     world.check();
 }
+
+#[test]
+fn members_of_a_reusable_token_leave_a_quarter_to_others() {
+    let (mut world, token) = (World::founded(4, &["10.32.0.0/26"]), name(99));
+    for host in &mut world.hosts {
+        host.ipam.set_reusable([token].into());
+        (1..4).for_each(|member| host.ipam.add_token(name(member), token));
+    }
+    for pod in 0..64 {
+        world.request_any(1 + pod % 3, &pod.to_string());
+        world.sync_all();
+    }
+    world.run(Duration::from_secs(20));
+    assert_eq!(world.hosts[0].ipam.owned(), 16);
+}

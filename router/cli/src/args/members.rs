@@ -16,26 +16,30 @@ use crate::parse;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Print the command with which one new host joins the mesh
+    /// Print the command with which a new host joins the mesh
     ///
     /// Paste the printed line on the new host. The token admits one node, and only this node can
-    /// redeem it, so it must be running and reachable.
+    /// redeem it, so it must be running and reachable. With --reusable, it admits many, and several
+    /// members can redeem it.
     ///
     /// Without flags, the new node may have Pods in the namespace default, and has none of the other
     /// rights. With --policies, it may use all namespaces.
     #[command(alias = "create")]
     New(TokenNewArgs),
-    /// List the tokens that were created on this node and have not expired
+    /// List the tokens for one host that were created on this node, and all reusable ones
     List(JsonArgs),
-    /// Make unused tokens invalid before they expire
+    /// Make tokens invalid before they expire
     ///
-    /// Run it on the node on which they were created. To expel a host that has joined with a token,
-    /// use `weft member revoke`.
+    /// For a token that admits one host, run it on the node on which that was created. A reusable token
+    /// can be cancelled on any node. To expel hosts that have joined, use `weft member revoke`.
     #[command(aliases = ["delete", "remove", "revoke"])]
     Cancel {
         /// ID from `weft token list`, or the token itself
         #[arg(value_name = "ID", required = true)]
         ids: Vec<String>,
+        /// File with the secret of the mesh, for reusable tokens [default: the daemon's]
+        #[arg(long, value_name = "FILE")]
+        secret_file: Option<PathBuf>,
     },
 }
 
@@ -68,6 +72,15 @@ pub(crate) struct TokenNewArgs {
     /// Time until the token expires, such as 30m or 1d
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse::lifetime)]
     pub(crate) ttl: Duration,
+    /// Admit many hosts, until the token expires or is cancelled
+    #[arg(long, conflicts_with = "nickname")]
+    pub(crate) reusable: bool,
+    /// Number of hosts that a reusable token admits, not counting removed ones; at most 2000
+    #[arg(long, value_name = "N", default_value = "100", requires = "reusable", value_parser = clap::value_parser!(u32).range(1..=2000))]
+    pub(crate) max_nodes: u32,
+    /// Members that redeem a reusable token besides this one [default: up to two lasting ones]
+    #[arg(long, value_name = "NODE,..", value_delimiter = ',', requires = "reusable")]
+    pub(crate) sponsors: Vec<String>,
     /// Address at which the new host reaches this one [default: that of the default route, or the only one]
     #[arg(long, value_name = "HOST[:PORT]")]
     pub(crate) address: Option<PeerAddr>,
@@ -81,8 +94,11 @@ pub(crate) struct TokenNewArgs {
 #[derive(Debug, Args)]
 pub(crate) struct RevokeArgs {
     /// Full name, its first ten digits, or a unique nickname. A full name need not be known here
-    #[arg(required = true, value_name = "NODE")]
+    #[arg(required_unless_present = "token", value_name = "NODE")]
     pub(crate) names: Vec<String>,
+    /// Cancel this reusable token, and expel all nodes that have joined with it
+    #[arg(long, value_name = "ID")]
+    pub(crate) token: Option<String>,
     /// File with the secret of the mesh
     #[arg(long, value_name = "FILE")]
     pub(crate) secret_file: Option<PathBuf>,

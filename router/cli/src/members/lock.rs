@@ -16,6 +16,7 @@ use weft_crypto::Rights;
 use weft_gossip::{Statement, sign_order_again};
 
 use super::operator::{Operator, proposed, read_authorities};
+use super::tokens::is_open;
 use super::{check_capacity, peer, rights_of};
 use crate::args::LockArgs;
 use crate::{Failure, output, render};
@@ -83,6 +84,12 @@ pub(crate) async fn lock(client: &Client, args: &LockArgs) -> Result<(), Failure
     operator.publish(&[kept, admissions, gone, confirmation].concat()).await?;
     let again = |order: &String| sign_order_again(&hex::decode(order)?, new);
     operator.publish_signed(mesh.orders.iter().filter_map(again).collect()).await?;
+    for token in mesh.tokens.iter().filter(|token| is_open(token)) {
+        let id = render::name(&token.id, "");
+        output::eprint_lines(&format!(
+            "warning: token {id} has ended with the old secret: create another one for new hosts"
+        ));
+    }
     output::print(&format!(
         "the mesh is locked, with {members} members: keep {} away from the nodes, and delete the \
          old secret file on each of them\n",

@@ -6,6 +6,7 @@ use weft_client::Client;
 use weft_gossip::Statement;
 
 use super::operator::{Operator, proposed, why_unsupported};
+use super::tokens::{id_in, is_open, reusable};
 use super::{check_locked, check_policies_stay, find, peer};
 use crate::args::RevokeArgs;
 use crate::{Failure, output, render};
@@ -15,7 +16,20 @@ pub(crate) async fn revoke(client: &Client, args: &RevokeArgs) -> Result<(), Fai
     let mut operator = Operator::new(client, args.secret_file.as_deref()).await?;
     let mesh = &operator.mesh;
     check_locked(!mesh.knows_secret, "a revoked node could make itself a member again")?;
-    let nodes = args.names.iter().map(|name| find(mesh, name)).collect::<Result<Vec<_>, _>>()?;
+    let mut nodes =
+        args.names.iter().map(|name| find(mesh, name)).collect::<Result<Vec<_>, _>>()?;
+    let (mut cancelled, mut text) = (Vec::new(), String::new());
+    if let Some(given) = &args.token {
+        let unknown =
+            || Failure::Failed("no reusable token has this ID: see `weft token list`".to_owned());
+        let id = &reusable(mesh, &id_in(given)?).ok_or_else(unknown)?.id;
+        nodes.retain(|member| member.token.as_ref() != Some(id));
+        nodes.extend(
+            mesh.members.iter().filter(|member| member.token.as_ref() == Some(id)).cloned(),
+        );
+        cancelled.push(id.clone());
+        text += &format!("token {} was cancelled\n", render::name(id, ""));
+    }
     if let Some(us) = nodes.iter().find(|member| member.peer == mesh.name) {
         let name = render::name(&us.peer, &us.nickname);
         return Err(Failure::Failed(format!(
@@ -26,19 +40,31 @@ pub(crate) async fn revoke(client: &Client, args: &RevokeArgs) -> Result<(), Fai
     let revocations = peers.iter().map(|name| Ok(Statement::Revoke(peer(name)?)));
     let revocations = revocations.collect::<Result<Vec<_>, Failure>>()?;
     let request = OrdersRequest {
-        change: Some(MembershipChange { revoked: peers.clone(), ..Default::default() }),
+        change: Some(MembershipChange {
+            revoked: peers.clone(),
+            cancelled: cancelled.clone(),
+            ..Default::default()
+        }),
         // This node takes over the addresses of the expelled ones.
         remove: Some(RemoveRequest { peers, force: false }),
         merge: None,
     };
     let (orders, plan) = operator.ask(&request).await?;
     check_policies_stay(mesh, &plan)?;
-    let mut text = String::new();
+
     for node in &nodes {
         let name = render::name(&node.peer, &node.nickname);
         let is_known = mesh.members.iter().any(|member| member.peer == node.peer);
         let remark = if is_known { "" } else { " (this node did not know it as one)" };
         text += &format!("{name} is no longer a member{remark}\n");
+    }
+    for token in mesh.tokens.iter().filter(|it| is_open(it) && !cancelled.contains(&it.id)) {
+        if nodes.iter().any(|node| node.token.as_ref() == Some(&token.id)) {
+            let id = render::name(&token.id, "");
+            text += &format!(
+                "\nSuch a host can join again with its token, until you run `weft token cancel {id} --secret-file FILE`.\n"
+            );
+        }
     }
     operator.publish(&[revocations, orders, proposed(&plan.statements)?].concat()).await?;
     output::print(&(text + &consequences(&plan)))

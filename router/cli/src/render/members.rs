@@ -23,6 +23,7 @@ pub(crate) fn members(members: &[Member], all: &[Member]) -> String {
             if member.fixed_nickname { "fixed" } else { "any" }.to_owned(),
             member.sponsor.as_ref().map(sponsor).unwrap_or_default(),
             member.networks.iter().join(","),
+            member.token.as_ref().map(|id| name(id, "")).unwrap_or_default(),
         ]
     });
     let headings = [
@@ -34,6 +35,7 @@ pub(crate) fn members(members: &[Member], all: &[Member]) -> String {
         "NICKNAME",
         "TOKEN OF",
         "NETWORKS",
+        "TOKEN",
     ];
     table(headings, rows)
 }
@@ -47,10 +49,12 @@ pub(crate) fn tokens(tokens: &[Token]) -> String {
         [
             name(&token.id, ""),
             utc(token.expires),
-            token
-                .used_by
-                .as_ref()
-                .map_or("unused".to_owned(), |it| format!("used by {}", name(it, ""))),
+            match (&token.reusable, &token.used_by) {
+                (Some(it), _) if it.cancelled => format!("cancelled, used by {}", it.nodes),
+                (Some(it), _) => format!("reusable, used by {} of {}", it.nodes, it.max_nodes),
+                (None, Some(node)) => format!("used by {}", name(node, "")),
+                (None, None) => "unused".to_owned(),
+            },
             token.nickname.as_deref().map(clean).unwrap_or_default(),
             switch(token.policies),
             namespaces(token.namespaces.as_deref()),

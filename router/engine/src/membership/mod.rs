@@ -14,6 +14,7 @@ mod removal;
 mod reset;
 mod reset_notes;
 mod statements;
+pub(crate) mod tokens;
 
 use std::collections::VecDeque;
 

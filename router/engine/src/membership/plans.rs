@@ -47,6 +47,7 @@ fn plan(node: &Node, change: &MembershipChange, now: Time) -> Result<Plan, Error
     let change = weft_gossip::MembershipChange {
         revoked: parse(&change.revoked)?,
         demoted: parse(&change.demoted)?,
+        cancelled: parse(&change.cancelled)?,
         is_succession: change.succession,
     };
     let mut plan = node.plan(&change, now);

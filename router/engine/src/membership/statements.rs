@@ -58,7 +58,7 @@ pub(crate) fn publish_statements(
 
 /// Returns what an operator needs to sign statements. The caller fills in the fields that the engine does not know.
 pub(crate) fn describe_membership(node: &Node, settings: &Settings) -> Membership {
-    let sponsors: BTreeMap<_, _> = node.joins().map(|(name, join)| (name, join.sponsor)).collect();
+    let joins: BTreeMap<_, _> = node.joins().collect();
     let members = node.members().into_iter().filter_map(|member| {
         // The rights of a neighbour are unknown until its record has arrived.
         let rights = node.rights_of(member.name).filter(|rights| **rights != Rights::NONE)?;
@@ -71,7 +71,8 @@ pub(crate) fn describe_membership(node: &Node, settings: &Settings) -> Membershi
             outside_sources: rights.outside_sources,
             networks: rights.networks.iter().copied().collect(),
             fixed_nickname: !rights.nickname.is_empty(),
-            sponsor: sponsors.get(&member.name).map(ToString::to_string),
+            sponsor: joins.get(&member.name).map(|join| join.sponsor.to_string()),
+            token: joins.get(&member.name).map(|join| join.token.to_string()),
         })
     });
     Membership {
@@ -89,6 +90,8 @@ pub(crate) fn describe_membership(node: &Node, settings: &Settings) -> Membershi
             .filter(|_| !node.ipam().is_confirmed())
             .map(|order| hex::encode(&order.encode())),
         has_ring: node.knows_ring(),
+        sponsors: super::tokens::sponsors(node),
+        tokens: super::tokens::reusable_tokens(node),
         former: node.former_owners().map(|name| name.to_string()).collect(),
         orders: node.signed_orders().iter().map(|order| hex::encode(order)).collect(),
         ..Membership::default()
@@ -130,6 +133,9 @@ fn describe(statement: &Statement) -> Description {
         Statement::Object(write) => {
             let action = if write.body.is_some() { "apply" } else { "delete" };
             return (action, Some(write.writer), write.key.to_string());
+        }
+        Statement::Token(token) => {
+            return ("token", Some(token.terms().key), describe_rights(&token.terms().rights));
         }
         Statement::Revoke(peer) => ("revoke", Some(*peer)),
         Statement::Order(OrderContent { kind, .. }) => match kind {

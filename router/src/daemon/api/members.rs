@@ -49,11 +49,21 @@ pub(super) fn add_permit(node: &mut Components, request: PermitRequest, caller: 
     });
 }
 
-/// Returns the tokens that were created on this node.
+/// Returns the tokens that were created on this node, and the reusable ones that are valid or have members.
 pub(super) async fn tokens(State(commands): State<CommandSender>) -> ApiResult<Vec<Token>> {
     let list = |node: &mut Components, caller: Caller<_>| {
         let permits = node.permits.clone();
-        tokio::task::spawn_blocking(move || caller.send(Ok(permits.list(Clock::unix_seconds()))));
+        let (mut reusable, now) =
+            (weft_engine::reusable_tokens(node.engine.gossip()), Clock::unix_seconds());
+        reusable.retain(|token| {
+            token
+                .reusable
+                .as_ref()
+                .is_some_and(|it| it.nodes > 0 || !it.cancelled && token.expires >= now)
+        });
+        tokio::task::spawn_blocking(move || {
+            caller.send(Ok([permits.list(now), reusable].concat()))
+        });
     };
     commands.call(list).await
 }

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
 use quinn::Connection;
 use tokio::time::{sleep, timeout};
 use tracing::info;
@@ -33,6 +33,16 @@ const HEAD_START: Duration = Duration::from_secs(2);
 /// The time for which a new node tries to reach the members that its token names.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The time by which each address is dialled before the next one. Hosts that start together then ask the same sponsor.
+const STAGGER: Duration = Duration::from_millis(500);
+
+/// The refusals that say nothing about the other sponsors of a token, and the time that those get afterwards.
+pub(in crate::daemon) const UNKNOWN_TOKEN: &str = "this member does not know the token: it has expired, was cancelled, or was created \
+    on another member; create a new one";
+pub(in crate::daemon) const NO_MEMBER: &str =
+    "the node that created the token is no member any more: create a new token on another one";
+const OTHERS_TIME: Duration = Duration::from_secs(6);
+
 /// Redeems a join token. Returns this node's certificate.
 ///
 /// # Errors
@@ -47,21 +57,34 @@ pub(in crate::daemon) async fn redeem(
     let ids = Arc::new(move || dial_tag::connection_id(&tagged));
     let dialler = Dialler { identity, proxy, authorities, ids };
     let endpoint = endpoint::client(identity, dialler.ids.clone()).map_err(|it| it.to_string())?;
-    let (urls, addresses): (Vec<_>, Vec<_>) = token.peers.iter().partition(|it| it.contains("://"));
+    let (mut urls, mut addresses): (Vec<_>, Vec<_>) =
+        token.peers.iter().partition(|it| it.contains("://"));
     let (mut udp_error, mut tcp_error) = (None, None);
     info!(peers = token.peers.join(", "), "joining with a token");
     let attempts = async {
+        let mut refusal = None;
         loop {
             let over_udp =
                 repeat(&addresses, Duration::ZERO, &mut udp_error, |it| over_udp(&endpoint, it));
             let over_tcp = repeat(&urls, HEAD_START, &mut tcp_error, |it| dialler.over_tcp(it));
-            let connection = tokio::select! {
+            let (peer, connection) = tokio::select! {
+                () = sleep(OTHERS_TIME), if refusal.is_some() => return Err(refusal.unwrap_or_default()),
                 connection = over_udp => connection,
                 connection = over_tcp => connection,
             };
             let answer = within_deadline(exchange(&connection, identity, token)).await;
             connection.close(error_code(CloseCode::Shutdown), b"");
             match answer {
+                Ok(Err(why))
+                    if [UNKNOWN_TOKEN, NO_MEMBER].contains(&why.as_str())
+                        && urls.len() + addresses.len() > 1 =>
+                {
+                    for others in [&mut urls, &mut addresses] {
+                        others.retain(|other| *other != peer);
+                    }
+                    refusal = Some(why);
+                    continue;
+                }
                 Ok(answer) => return answer,
                 Err(error) => udp_error = Some(error.to_string()),
             }
@@ -87,14 +110,18 @@ async fn repeat<'a, F: Future<Output = Result<Connection, String>>>(
     delay: Duration,
     last: &mut Option<String>,
     dial: impl Fn(&'a str) -> F,
-) -> Connection {
+) -> (&'a String, Connection) {
     sleep(delay).await;
     loop {
-        let dials = peers.iter().map(|peer| dial(peer).map(move |result| (peer, result)));
+        let dial = &dial;
+        let dials = (0..).zip(peers).map(|(place, peer)| async move {
+            sleep(STAGGER * place).await;
+            (*peer, dial(peer).await)
+        });
         let mut dials: FuturesUnordered<_> = dials.collect();
         while let Some((peer, result)) = dials.next().await {
             match result {
-                Ok(connection) => return connection,
+                Ok(connection) => return (peer, connection),
                 Err(error) if last.as_ref() == Some(&error) => {}
                 Err(error) => {
                     info!(peer, error, "no connection yet");

@@ -50,7 +50,7 @@ use fresh_port::FreshPort;
 use handshake::{Admitted, error_code};
 pub(super) use handshake::{Answer, LocalNode, Redemption};
 
-pub(super) use join::redeem;
+pub(super) use join::{NO_MEMBER, UNKNOWN_TOKEN, redeem};
 pub(super) use link::Link;
 pub(super) use query::{Answer as QueryAnswer, Answerer, MAX_ANSWER, Query, QuerySender};
 pub(super) use reach::{Channel, Reached, reach};

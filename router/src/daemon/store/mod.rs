@@ -10,6 +10,7 @@
 //! | `kubernetes` | namespaces, policies and this node's Pods from the Kubernetes API, and the peers that its Nodes name, as JSON | with a delay |
 //! | `membership` | the accepted authorities and the node's certificates, as JSON | when they change |
 //! | `permits` | the permits with which the node may admit others, as JSON | before a new node gets its certificate |
+//! | `admissions` | the nodes that it has admitted with reusable tokens, as JSON | the same |
 //! | `start` | the number of the last start, its machine and its boot, as JSON | at start |
 //! | `peers` | the last known addresses of the other members, as JSON | when they change |
 //! | `addresses` | the addresses that Pods which have ended get back, as JSON | when they change |
@@ -73,6 +74,9 @@ const IDENTITY: &str = "identity";
 
 /// The file with the permits with which the node may admit others.
 pub(super) const PERMITS: &str = "permits";
+
+/// The file with the nodes that it has admitted with reusable tokens.
+pub(super) const ADMISSIONS: &str = "admissions";
 
 /// The file with the last good settings of a node of Kubernetes.
 pub(super) const SETTINGS: &str = "settings";

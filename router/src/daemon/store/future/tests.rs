@@ -23,7 +23,7 @@ fn complete_directory() -> tempfile::TempDir {
     let store = Store::open(dir).unwrap();
     store.identity().unwrap();
     let files = Kind::ALL.into_iter().filter(|kind| !kind.in_journal()).map(Kind::file_name);
-    for name in files.chain([PERMITS, SETTINGS, reset::NAME]) {
+    for name in files.chain([ADMISSIONS, PERMITS, SETTINGS, reset::NAME]) {
         envelope::write(dir, name, b"{}").unwrap();
     }
     let generation = store.recover().unwrap().0.rotate().unwrap();
@@ -48,7 +48,7 @@ fn any_file_from_the_future_names_its_writer_and_nothing_changes() {
     let dir = temporary.path();
     let mut files = contents(dir);
     files.remove("lock");
-    assert_eq!(files.len(), 16, "{:?}", files.keys());
+    assert_eq!(files.len(), 18, "{:?}", files.keys());
     for (name, bytes) in files {
         let (line, rest) = bytes.split_at(bytes.iter().position(|byte| *byte == b'\n').unwrap());
         let line = str::from_utf8(line)

@@ -112,3 +112,28 @@
   command: weft token cancel 0123456789
   follow: [{run: 1, add: '>tokens'}]
   then: weft token cancel $(awk '/kiosk/ { print $1 }' tokens)
+
+- text: no reusable token has this ID
+  only: locked
+  host: 1
+  provoke: token 1 --reusable --namespaces kiosk
+  command: signed member revoke --token 0123456789
+  follow: [{run: 1, add: '>tokens'}]
+  then: signed member revoke --token $(awk '/kiosk/ { print $1 }' tokens)
+
+- text: Such a host can join again with its token
+  only: locked
+  host: 1
+  provoke: token 1 --reusable >token; on 3 "serve weft join $(<token); healthy 3"
+  command: signed member revoke h3
+  follow: [{run: 1}]
+  then: '! weft token list | grep reusable'
+
+- text: or create a token with a higher --max-nodes
+  host: 4
+  hosts: 4
+  provoke: |
+    token 1 --reusable --max-nodes 1 --sponsors h1 >token
+    on 3 "serve weft join $(<token); healthy 3; stop"
+  command: serve weft join $(<token) && healthy 3
+  follow: [{host: 1, run: 1, add: h3 --secret-file $SECRET}]
