@@ -14,6 +14,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use clap::Args;
+use weft_api::members::Membership;
+use weft_api::path;
 use weft_api::problem::Code;
 use weft_api::status::Status;
 use weft_client::Client;
@@ -23,7 +25,7 @@ use zeroize::Zeroizing;
 
 use super::args::JoinArgs;
 use super::sources::{DEFAULT_FILE, MAX_TOKEN, SYSTEMD, read_token, sources};
-use super::{Failure, Local, await_status, block_on, output, render};
+use super::{Failure, Local, await_status, block_on, get, output, render};
 use settings::NewSettings;
 
 /// The time to wait until the daemon is ready.
@@ -106,6 +108,16 @@ fn start_service(text: &str, token: &JoinToken, local: &dyn Local) -> Result<(),
     }
     let flags = |id: &str| (id == "join").then(|| text.to_owned());
     let (mut config, _) = Config::resolve(&sources(&flags))?;
+    let client = Client::new(config.socket.clone());
+    if let Some(used) = token_of_member(&client, token) {
+        if used != token.key.public().to_string() {
+            output::eprint_lines(
+                "warning: this host has joined with another token, and keeps its rights",
+            );
+        }
+        systemctl(&["enable"]).map_err(Failure::Failed)?;
+        return await_ready(&client, true);
+    }
     // The service does not inherit this environment.
     let has_urls = token.peers.iter().any(|peer| peer.contains("://"));
     let proxy = config.proxy.get().filter(|it| it.is_from_environment && has_urls);
@@ -124,7 +136,14 @@ fn start_service(text: &str, token: &JoinToken, local: &dyn Local) -> Result<(),
         .commit()
         .map_err(|why| unfinished(format!("{DEFAULT_FILE} cannot be written: {why}")))?;
     systemctl(&["enable"]).and_then(|_| systemctl(&["restart"])).map_err(unfinished)?;
-    await_ready(&Client::new(config.socket))
+    await_ready(&client, false)
+}
+
+/// Returns the ID of the token with which the running daemon has joined, if it is a member of this token's mesh.
+fn token_of_member(client: &Client, token: &JoinToken) -> Option<String> {
+    let mesh: Membership = get(client, path::MEMBERS).ok()?;
+    let own = mesh.members.into_iter().find(|it| it.peer == mesh.name && !it.gone)?;
+    own.token.filter(|_| mesh.authorities.contains(&token.authority.to_string()))
 }
 
 /// Runs a command of systemd for Weft's unit. Returns its output.
@@ -141,8 +160,9 @@ fn systemctl(arguments: &[&str]) -> Result<String, String> {
 }
 
 /// Waits until the node is connected and can give addresses to Pods.
-fn await_ready(client: &Client) -> Result<(), Failure> {
-    let is_ready = |status: &Status| status.ready && status.router.connections.established > 0;
+fn await_ready(client: &Client, was_member: bool) -> Result<(), Failure> {
+    let is_ready =
+        |status: &Status| status.ready && (was_member || status.router.connections.established > 0);
     // The token does not contain the mesh's range, so this is the usual reason to wait in vain.
     let is_reported = Cell::new(false);
     let is_done = |status: &Status| {
@@ -158,7 +178,8 @@ fn await_ready(client: &Client) -> Result<(), Failure> {
     let why = match await_status(client, READY_TIMEOUT, is_done) {
         Ok(status) if is_ready(&status) => {
             let name = render::name(&status.router.name, &status.router.nickname);
-            return output::print(&format!("{name} has joined the mesh, and is ready\n"));
+            let what = if was_member { "is already a member" } else { "has joined the mesh" };
+            return output::print(&format!("{name} {what}, and is ready\n"));
         }
         Ok(status) => status.warnings.into_iter().next().unwrap_or(status.ipam.state),
         Err(error) => error.to_string(),
