@@ -131,6 +131,7 @@ struct Entry {
     due: Time,
     error: Option<String>,
     silences: u32,
+    handshake: Time,
     since: Option<Time>,
     peer: Option<PeerName>,
     /// The address of a target: the one at which it last connected, or else its text.
@@ -355,6 +356,7 @@ impl Connector {
                 entry.state = AttemptState::Retrying;
                 if lived > GOOD_LIFE {
                     entry.backoff.reset();
+                    (entry.silences, entry.since) = (0, None);
                 }
                 entry.due = now + entry.backoff.after_failure(&PAUSES, random_fraction(rng));
             }
@@ -380,13 +382,35 @@ impl Connector {
             if error.retry == Retry::Silence { entry.silences.wrapping_add(1) } else { 0 };
     }
 
-    /// Lets the next pause of a target be the shortest one, if it has last led to one of these nodes.
-    pub fn hurry(&mut self, endpoint: &Endpoint, is_missed: impl Fn(PeerName) -> bool) {
-        let entry =
-            self.entries.get_mut(endpoint).filter(|_| matches!(endpoint, Endpoint::Target(_)));
-        if let Some(entry) = entry.filter(|it| it.peer.is_some_and(is_missed)) {
-            entry.backoff.reset();
+    /// Replaces the pause after a failed dial. It is varied like the others.
+    pub fn pause(&mut self, endpoint: &Endpoint, pause: Duration, now: Time) {
+        self.due.take();
+        let (low, high) = PAUSES.jitter;
+        let factor = low + (high - low) * random_fraction(&mut self.rng);
+        if let Some(entry) = self.entries.get_mut(endpoint) {
+            entry.due = now + pause.mul_f64(factor);
+            entry.state = AttemptState::Failed { retry_at: Some(entry.due) };
         }
+    }
+
+    /// Returns the endpoints that are not connected, and did not answer the last time.
+    pub fn silent(&self) -> impl Iterator<Item = &Endpoint> {
+        let silent = self
+            .entries
+            .iter()
+            .filter(|(endpoint, it)| it.silences > 0 && !self.is_connected(endpoint, it));
+        silent.map(|(endpoint, _)| endpoint)
+    }
+
+    /// Returns the times of the first attempt since an endpoint was connected, and of the last [`Self::note_handshake`].
+    pub fn history(&self, endpoint: &Endpoint) -> Option<(Time, Time)> {
+        let entry = self.entries.get(endpoint)?;
+        entry.since.map(|since| (since, entry.handshake.max(since)))
+    }
+
+    /// Notes that the current attempt is a whole handshake.
+    pub fn note_handshake(&mut self, endpoint: &Endpoint, now: Time) {
+        self.entries.get_mut(endpoint).into_iter().for_each(|entry| entry.handshake = now);
     }
 
     /// Returns the number of dials in a row to which an endpoint has not answered.
@@ -498,6 +522,7 @@ impl Entry {
             due,
             error: None,
             silences: 0,
+            handshake: Time::START,
             since: None,
             peer,
             address: None,
@@ -509,6 +534,7 @@ impl Entry {
     }
 
     fn retry_at_once(&mut self, now: Time) {
+        self.silences %= 2;
         self.backoff.reset();
         self.state = AttemptState::Retrying;
         self.due = now;

@@ -59,6 +59,15 @@ impl Node {
         named.into_iter().flatten().take(MAX_CANDIDATES).filter(is_of_other_host).collect()
     }
 
+    /// Returns the nodes that have announced an address, or whose operators have named it.
+    pub fn announcers_of(&self, address: SocketAddr) -> impl Iterator<Item = PeerName> {
+        let is_there = move |(_, uplink): &(&PeerName, &Uplink)| {
+            let named = || uplink.fields.get::<Vec<SocketAddr>>(NAMED).ok().flatten();
+            uplink.addresses.contains(&address) || named().is_some_and(|all| all.contains(&address))
+        };
+        self.decoded.uplinks.iter().filter(is_there).map(|(node, _)| *node)
+    }
+
     /// Returns whether a node has announced that its uplink is metered.
     pub fn is_metered(&self, node: PeerName) -> bool {
         self.decoded.uplinks.get(&node).is_some_and(|uplink| uplink.is_metered)

@@ -98,7 +98,7 @@ pub use mesh::{
 pub use names::{Directory, distant_names, pod_names};
 pub use naming::resolve;
 pub use networks::{ExitQueries, Forwarding, Gateways, Networks, SavedNetworks};
-pub use output::{Caller, Output, Reset, ResetCause};
+pub use output::{Caller, Knock, Output, Reset, ResetCause};
 pub use packet::{FirstPacket, Sender};
 pub use pods::{HostAtStart, Pods, list_connected_pods, read_attachments, released_reason};
 pub use policy::Policy;

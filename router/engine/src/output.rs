@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use weft_api::attach::Attachment;
 use weft_api::error::ErrorBody;
@@ -67,6 +68,22 @@ impl HeldReply {
     }
 }
 
+/// The datagrams that ask whether a node listens at an address.
+#[derive(Debug, Clone, Copy)]
+pub struct Knock {
+    /// Their number.
+    pub count: u32,
+    /// Whether each is also sent with the length that releases up to 0.4.0 answer.
+    pub is_large: bool,
+}
+
+impl Knock {
+    /// The time to wait for the answer to each.
+    pub const INTERVAL: Duration = Duration::from_secs(3);
+    /// The length of a small and of a large one, in bytes.
+    pub const LENGTHS: [usize; 2] = [15, 1200];
+}
+
 /// An action for the event loop. Actions must be carried out in their order.
 #[derive(Debug)]
 #[expect(missing_docs, reason = "each variant describes its fields")]
@@ -89,9 +106,8 @@ pub enum Output {
     /// Start or stop reading the gossip messages of a link.
     ReadGossip { link: LinkId, enabled: bool },
     /// Dial an endpoint, then call [`crate::Mesh::handle_admitted`] or [`crate::Mesh::handle_dial_failed`].
-    Dial(Endpoint),
-    /// Dial an endpoint as [`Output::Dial`] does, but from [`weft_forwarding::Local::FreshPort`].
-    DialFromFreshPort(Endpoint),
+    /// `is_fresh` asks for [`weft_forwarding::Local::FreshPort`]. With `knock`, the handshake follows only after an answer.
+    Dial { endpoint: Endpoint, is_fresh: bool, knock: Option<Knock> },
     /// Open a stream, then call [`crate::Mesh::handle_stream_dialled`].
     DialStream {
         /// The URL of the listener.

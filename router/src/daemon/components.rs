@@ -142,19 +142,22 @@ impl Components {
                 Output::Ping { link } => links.send_ping(link),
                 Output::Close { link, code } => links.close(link, code),
                 Output::ReadGossip { link, enabled } => links.set_gossip_enabled(link, enabled),
-                Output::Dial(endpoint @ Endpoint::Address(address, _))
+                Output::Dial { endpoint: endpoint @ Endpoint::Address(address, _), .. }
                     if is_inside(address, routing, engine) =>
                 {
                     let text = "this host routes the address through the mesh".to_owned();
                     let error = DialError { text, retry: Retry::Slow };
                     engine.mesh.handle_dial_failed(&endpoint, error, clock.now());
                 }
-                Output::Dial(endpoint) => links.dial(endpoint, Local::Routed),
-                // Only packets from the usual port escape the routes to announced networks.
-                Output::DialFromFreshPort(endpoint) if may_be_captured(&endpoint, engine) => {
-                    links.dial(endpoint, Local::Routed)
+                Output::Dial { endpoint, is_fresh, knock } => {
+                    // Only packets from the usual port escape the routes to announced networks.
+                    let is_fresh = is_fresh && !may_be_captured(&endpoint, engine);
+                    links.dial(
+                        endpoint,
+                        if is_fresh { Local::FreshPort } else { Local::Routed },
+                        knock,
+                    );
                 }
-                Output::DialFromFreshPort(endpoint) => links.dial(endpoint, Local::FreshPort),
                 Output::DialStream { url, is_target } => links.dial_stream(url, is_target),
                 Output::RenewFreshPort => links.renew_fresh_port(),
                 // The path would work until it is used.

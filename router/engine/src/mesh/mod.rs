@@ -11,6 +11,7 @@
 //! | `streams` | dials listeners on TCP while UDP is blocked |
 //! | `presence` | nodes that may be restarting |
 //! | `rejoin` | finds peers again |
+//! | `seeking` | the budget for dials that get no answer |
 //! | `shared_settings` | compares the settings of peers |
 //! | `shut_out` | nodes that a limit of connections keeps out of the mesh |
 //! | `vacated` | targets whose node is gone |
@@ -30,6 +31,7 @@ mod ping;
 mod presence;
 mod quarantine;
 mod rejoin;
+mod seeking;
 mod shared_settings;
 mod shut_out;
 mod streams;
@@ -44,7 +46,7 @@ use weft_api::problem::{Code, Problem};
 use weft_crypto::PeerName;
 use weft_desired::kernel_paths::KernelFailures;
 use weft_forwarding::PeerGroups;
-use weft_gossip::{Connector, ConnectorConfig, Endpoint, Groups, Node, Time};
+use weft_gossip::{Connector, ConnectorConfig, Groups, Node, Time};
 
 use super::output::Output;
 use super::settings::Settings;
@@ -87,6 +89,8 @@ pub struct Mesh {
     absences: Absences,
     pings: Pings,
     rejoin: Rejoin,
+    /// The peers whose last working path was inside QUIC, so that a firewall may drop knocks to them.
+    tunnelled: BTreeSet<PeerName>,
     streams: Streams,
     pub(super) claims: SavedClaims,
     /// The targets whose node has left the mesh or was removed.
@@ -120,6 +124,7 @@ impl Mesh {
             absences: Absences::default(),
             pings: Pings::default(),
             rejoin: Rejoin::new(saved),
+            tunnelled: BTreeSet::new(),
             streams: Streams::default(),
             claims: SavedClaims::new(),
             vacated: BTreeSet::new(),
@@ -186,6 +191,7 @@ impl Mesh {
             self.tables_changed = true;
             for peer in self.links().map(|(peer, _)| peer).collect::<Vec<_>>() {
                 self.update_presence(peer, now);
+                self.note_tunnel(peer);
             }
         }
     }
@@ -201,23 +207,6 @@ impl Mesh {
             for link in self.peers.gossip_links(transmit.to) {
                 let bytes = transmit.bytes.clone();
                 self.outputs.push_back(Output::Send { link, bytes });
-            }
-        }
-    }
-
-    /// Starts the dials that are due.
-    pub(super) fn dial(&mut self, now: Time) {
-        while let Some(endpoint) = self.connector.poll_dial(now) {
-            // A router may hold a wrong state for the usual port. Hole punching needs that port, but also other nodes.
-            let is_alone = matches!(endpoint, Endpoint::Target(_)) || !self.is_connected();
-            if is_alone
-                && self.connector.silences(&endpoint) % 2 == 1
-                && self.settings.trusted_subnets.is_empty()
-            {
-                self.renew_fresh_port();
-                self.outputs.push_back(Output::DialFromFreshPort(endpoint));
-            } else {
-                self.outputs.push_back(Output::Dial(endpoint));
             }
         }
     }

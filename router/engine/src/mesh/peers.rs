@@ -451,10 +451,11 @@ impl Mesh {
             self.peers.dial_errors.insert(target.clone(), error.text.clone());
         }
         self.end_lan_trial(endpoint, now);
-        if error.retry == Retry::Silence {
-            self.hurry_to_replacement(endpoint, now);
-        }
+        let is_silent = error.retry == Retry::Silence;
         self.connector.handle_dial_failed(endpoint, error, now);
+        if is_silent {
+            self.pace_search(endpoint, now);
+        }
     }
 
     /// Handles an attempt of a node with another secret to connect. It is logged once for each key, until there have been

@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use weft_crypto::PeerName;
-use weft_gossip::{Candidates, Endpoint, FULL_MESH, Time};
+use weft_gossip::{Candidates, FULL_MESH, Time};
 
 use super::neighbours::lan::SMALL_LAN;
 use super::{Mesh, PeerPaths};
@@ -33,8 +33,8 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 const SOUGHT: usize = 8;
 const SEARCH_INTERVAL: Duration = Duration::from_secs(15);
 
-/// The time after the loss of a target's node for which the target is dialled without long pauses.
-const REPLACEMENT_TIME: Duration = Duration::from_secs(24 * 3600);
+/// The same time after the loss has lasted for a while.
+const LATE_SEARCH_INTERVAL: Duration = Duration::from_secs(120);
 
 type Addresses = BTreeMap<PeerName, BTreeSet<SocketAddr>>;
 
@@ -79,6 +79,13 @@ impl Rejoin {
     /// Returns whether no peer is known that could be found again.
     pub(super) fn is_empty(&self) -> bool {
         self.restored.is_empty() && self.lost.is_empty()
+    }
+
+    /// Returns whether a node is dialled only because much of the mesh is missing.
+    pub(super) fn is_sought(&self, peer: PeerName) -> bool {
+        self.sought.iter().any(|(name, _)| *name == peer)
+            && !self.lost.contains_key(&peer)
+            && !self.restored.contains_key(&peer)
     }
 
     /// Forgets the addresses of a peer, because its data path works again.
@@ -158,19 +165,6 @@ impl Mesh {
         self.save_peers(now);
     }
 
-    /// Dials a target again soon if its node is lost. A machine that replaces that node must be found before it uses a ring of
-    /// its own. In a large mesh, the dials of all nodes together are frequent enough.
-    pub(super) fn hurry_to_replacement(&mut self, endpoint: &Endpoint, now: Time) {
-        let (topology, lost) = (self.node.topology(), &self.rejoin.lost);
-        let is_missed = |peer| {
-            !topology.is_reachable(peer)
-                && lost.get(&peer).is_some_and(|(at, _)| now.since(*at) < REPLACEMENT_TIME)
-        };
-        if !self.node.is_metered(self.settings.name) && topology.nodes().len() <= FULL_MESH {
-            self.connector.hurry(endpoint, is_missed);
-        }
-    }
-
     /// Continues the search for the mesh and saves the peers, if that is due.
     pub(super) fn handle_rejoin_timeout(&mut self, now: Time) {
         if self.rejoin.search_at.take_if(|at| *at <= now).is_some() {
@@ -203,7 +197,9 @@ impl Mesh {
         let host = &self.paths.underlay.host;
         rejoin.sought =
             addresses.filter(|(_, at)| !host.would_leak(at.ip())).take(SOUGHT).collect();
-        rejoin.search_at = Some(now + SEARCH_INTERVAL);
+        let is_recent = rejoin.lost.values().any(|(at, _)| now.since(*at) < super::seeking::RECENT);
+        rejoin.search_at =
+            Some(now + if is_recent { SEARCH_INTERVAL } else { LATE_SEARCH_INTERVAL });
     }
 
     /// Saves the addresses of the neighbours if that is due. If all nodes of a large mesh restart, they then dial

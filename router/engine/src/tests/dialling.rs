@@ -12,7 +12,7 @@ fn restarted_node_dials_saved_peers() {
     for second in 0..10 {
         engine.handle_timeout(at(second));
         for output in drain(&mut engine, &mut disk, at(second)) {
-            if let Output::Dial(endpoint) = output {
+            if let Output::Dial { endpoint, .. } = output {
                 dialled.push(endpoint);
             }
         }
@@ -31,7 +31,7 @@ fn unexpected_peer_at_a_saved_address_is_accepted() {
         engine.handle_timeout(at(now));
         let outputs = drain(&mut engine, &mut disk, at(now));
         let dial = outputs.into_iter().find_map(|output| match output {
-            Output::Dial(endpoint @ Endpoint::Address(..)) => Some(endpoint),
+            Output::Dial { endpoint: endpoint @ Endpoint::Address(..), .. } => Some(endpoint),
             _ => None,
         });
         match dial {
@@ -58,7 +58,7 @@ fn lost_peer_is_dialled_at_its_last_address() {
     for second in 2..10 {
         engine.handle_timeout(at(second));
         for output in drain(&mut engine, &mut disk, at(second)) {
-            if let Output::Dial(endpoint @ Endpoint::Address(..)) = output {
+            if let Output::Dial { endpoint: endpoint @ Endpoint::Address(..), .. } = output {
                 dialled.push(endpoint);
             }
         }
@@ -73,7 +73,7 @@ fn dials(engine: &mut Engine, from: u64, until: u64) -> Vec<Endpoint> {
     for second in from..until {
         engine.handle_timeout(at(second));
         for output in drain(engine, &mut BTreeMap::new(), at(second)) {
-            if let Output::Dial(endpoint) = output {
+            if let Output::Dial { endpoint, .. } = output {
                 dialled.push(endpoint);
             }
         }

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use weft_crypto::{PeerName, Role};
-use weft_engine::{CloseCode, is_virtual};
+use weft_engine::{CloseCode, Knock, is_virtual};
 use weft_forwarding::Local;
 use weft_gossip::{DialError, Endpoint, Retry};
 use weft_netio::udp::{canonical, has_ipv6};
@@ -19,15 +19,17 @@ impl ControlLinks {
     }
 
     /// Dials an endpoint from the usual port or the fresh one. The result is reported as an event.
-    pub(in crate::daemon) fn dial(&mut self, to: Endpoint, local: Local) {
+    pub(in crate::daemon) fn dial(&mut self, to: Endpoint, local: Local, knock: Option<Knock>) {
         let (paths, is_fresh) = (self.paths.clone(), local == Local::FreshPort);
         if is_fresh {
-            self.fresh_port.keep(handshake::DEADLINE);
+            self.fresh_port
+                .keep(handshake::DEADLINE + Knock::INTERVAL * knock.map_or(0, |it| it.count));
         }
         self.dials += 1;
         let (endpoint, shared, number) = (self.endpoint.clone(), self.shared.clone(), self.dials);
         tokio::spawn(async move {
-            let event = match dial(&endpoint, &shared, &to, number, (&paths, is_fresh)).await {
+            let event = match dial(&endpoint, &shared, &to, number, (&paths, is_fresh), knock).await
+            {
                 Ok(admitted) => {
                     let mut new = shared.new_link(admitted, Some(to));
                     new.info.local = local;
@@ -60,6 +62,7 @@ async fn dial(
     to: &Endpoint,
     number: u64,
     (paths, is_fresh): (&SharedPaths, bool),
+    knock: Option<Knock>,
 ) -> Result<Admitted, HandshakeError> {
     let (addresses, expected) = match to {
         Endpoint::Address(address, peer) => (vec![*address], Some(*peer)),
@@ -71,10 +74,21 @@ async fn dial(
         }
     };
     let mut last = HandshakeError::NoAddress;
+    let knock = knock.map(|it| if addresses.len() > 1 { Knock { count: 1, ..it } } else { it });
     for address in addresses {
         paths.set_fresh(canonical(address), is_fresh);
-        let attempt = dial_address(endpoint, shared, address, expected, number);
-        match handshake::within_deadline(attempt).await {
+        let result = match knock {
+            Some(knock) if !endpoint.socket.knock(address, knock).await => {
+                Err(HandshakeError::TimedOut)
+            }
+            _ => {
+                handshake::within_deadline(dial_address(
+                    endpoint, shared, address, expected, number,
+                ))
+                .await
+            }
+        };
+        match result {
             Ok(admitted) => return Ok(admitted),
             Err(e) => last = e,
         }

@@ -27,7 +27,7 @@ const FRAGMENTS_AFTER: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub(super) struct Endpoint {
     pub(super) quic: quinn::Endpoint,
-    socket: Arc<FragmentSocket>,
+    pub(super) socket: Arc<FragmentSocket>,
 }
 
 impl Endpoint {
@@ -157,4 +157,31 @@ fn transport() -> TransportConfig {
         .datagram_receive_buffer_size(Some(DATAGRAMS_IN))
         .datagram_send_buffer_size(DATAGRAMS_OUT);
     transport
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_engine::Knock;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn small_knock_needs_this_release_and_a_large_one_only_quic() {
+        let identity = Identity::from_seed([1; 32]);
+        let [ours, new] =
+            [(); 2].map(|()| client(&identity, Arc::new(|| ConnectionId::new(&[1; 8]))).unwrap());
+        let tls =
+            QuicServerConfig::try_from(weft_crypto::server_config(&identity).unwrap()).unwrap();
+        let config = EndpointConfig::new(Arc::new(Key::new(HMAC_SHA256, &[2; 32])));
+        let (server, socket) =
+            (ServerConfig::with_crypto(Arc::new(tls)), bind_free_port().unwrap());
+        let old = quinn::Endpoint::new(config, Some(server), socket, Arc::new(quinn::TokioRuntime))
+            .unwrap();
+        for (end, count, is_large, answers) in
+            [(&old, 1, false, false), (&old, 9, true, true), (&new.quic, 9, false, true)]
+        {
+            let to = SocketAddr::from(([127, 0, 0, 1], end.local_addr().unwrap().port()));
+            assert_eq!(ours.socket.knock(to, Knock { count, is_large }).await, answers);
+        }
+    }
 }

@@ -26,6 +26,7 @@ use weft_dataplane::{Drops, Fragment, Reassembly};
 use weft_forwarding::SURE_DATAGRAM;
 
 use super::canonical;
+use super::knock::Knocks;
 
 /// The first bytes of a fragment, and the length of its header.
 const MARK: [u8; 5] = [0xff, 0x7a, 0x7a, 0x7a, 0x7a];
@@ -73,18 +74,24 @@ pub(super) struct FragmentSocket {
     inner: Arc<dyn AsyncUdpSocket>,
     state: Mutex<State>,
     started: Instant,
+    knocks: Knocks,
 }
 
 impl FragmentSocket {
     pub(super) fn new(inner: Arc<dyn AsyncUdpSocket>) -> Self {
         let reassembly = Reassembly::new(MAX_INCOMPLETE);
         let state = State { narrow: BTreeMap::new(), reassembly, next_id: 0 };
-        Self { inner, state: Mutex::new(state), started: Instant::now() }
+        Self { inner, state: Mutex::new(state), started: Instant::now(), knocks: Knocks::default() }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
         // No code that holds the lock can panic in the middle of a change.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether a node answers knocks at an address.
+    pub(super) async fn knock(&self, to: SocketAddr, knock: weft_engine::Knock) -> bool {
+        self.knocks.ask(&*self.inner, to, knock).await
     }
 
     /// Sends the next long datagrams to an address in fragments as well.
@@ -172,6 +179,8 @@ impl AsyncUdpSocket for FragmentSocket {
         for (buffer, meta) in bufs.iter_mut().zip(meta).take(count) {
             if meta.len > HEADER && buffer.starts_with(&MARK) {
                 self.join(buffer, meta);
+            } else if let Some(first) = buffer.get(..meta.len.min(meta.stride)) {
+                self.knocks.handle(&*self.inner, first, meta);
             }
         }
         Poll::Ready(Ok(count))

@@ -14,6 +14,7 @@ mod fresh_port;
 mod handshake;
 mod hello;
 mod join;
+mod knock;
 mod link;
 mod query;
 mod reach;

@@ -584,7 +584,8 @@ impl Paths {
         if self.config.discovery {
             let due = self.relays.poll_dials(now).into_iter();
             for peer in due.filter(|peer| !self.peers.contains_key(peer)) {
-                let dial = Output::Dial(Endpoint::Address(virtual_address(&peer), peer));
+                let endpoint = Endpoint::Address(virtual_address(&peer), peer);
+                let dial = Output::Dial { endpoint, is_fresh: false, knock: None };
                 self.events.push_back((peer, PathEvent::Output(dial)));
             }
         }

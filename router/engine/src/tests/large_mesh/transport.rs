@@ -21,6 +21,9 @@ const PROBE: usize = 41;
 const QUIC: usize = 40;
 const HELLO: usize = 2400;
 
+/// The length of the headers of IPv4 and UDP.
+const HEADERS: usize = 28;
+
 /// One end of a control connection.
 pub(super) struct Connection {
     far: usize,
@@ -64,6 +67,8 @@ pub(super) struct Dial {
     since: Time,
     /// Whether the dialled end has tried to reply before.
     has_arrived: bool,
+    /// The knocks that are left, until one is answered.
+    knock: Option<Knock>,
 }
 
 /// A probe on its way.
@@ -165,7 +170,7 @@ impl LargeMesh {
                 self.send(at, link, Frame::Closed(Some(code)));
                 self.hosts[at].connections.remove(&link);
             }
-            Output::Dial(endpoint) | Output::DialFromFreshPort(endpoint) => self.dial(at, endpoint),
+            Output::Dial { endpoint, knock, .. } => self.dial(at, endpoint, knock),
             Output::DialStream { url, .. } => self.dial_stream(at, url),
             Output::CheckNetworks(checks) => {
                 checks.into_iter().for_each(|it| self.hosts[at].outside.check(it, self.now))
@@ -334,7 +339,7 @@ impl LargeMesh {
         }
     }
 
-    fn dial(&mut self, from: usize, endpoint: Endpoint) {
+    fn dial(&mut self, from: usize, endpoint: Endpoint, knock: Option<Knock>) {
         let (to, remote) = match &endpoint {
             Endpoint::Target(text) => text.parse().map(|at| (host_at(at), at)).unwrap(),
             Endpoint::Address(address, peer) => (self.names[peer], *address),
@@ -350,6 +355,7 @@ impl LargeMesh {
             remote,
             since,
             has_arrived: false,
+            knock,
         }));
     }
 
@@ -360,7 +366,7 @@ impl LargeMesh {
             return;
         }
         let waited = self.now.since(dial.since);
-        if to == from || waited >= TIMEOUT {
+        if to == from || dial.knock.map_or(waited >= TIMEOUT, |it| it.count == 0) {
             let retry = if to == from { Retry::Never } else { Retry::Silence };
             return self.handle(
                 from,
@@ -369,6 +375,19 @@ impl LargeMesh {
         }
         let hops = self.travel_control(from, to, remote, None);
         let way = if is_in_lan(remote.ip()) { &[from][..] } else { &[from, to] };
+        if let Some(Knock { count, is_large }) = dial.knock {
+            let lengths = Knock::LENGTHS.iter().take(1 + usize::from(is_large));
+            self.underlay.carry(way, lengths.map(|len| len + HEADERS).sum(), self.now);
+            let (delay, knock) = match hops.filter(|hops| !self.underlay.loses(2 * hops)) {
+                Some(hops) => (2 * hops * self.underlay.latency, None),
+                None => (Knock::INTERVAL, Some(Knock { count: count - 1, is_large })),
+            };
+            return self.push(
+                from,
+                delay,
+                Arriving::Attempt(Dial { knock, since: self.now + delay, ..*dial }.into()),
+            );
+        }
         if let Some(queued) = self.underlay.carry(way, HELLO, self.now)
             && let Some(hops) = hops.filter(|hops| !self.underlay.loses(*hops))
         {
