@@ -267,9 +267,11 @@ impl DesiredHost {
             let keeps_old = self.awaits_tables || self.host.is_none();
             let routed =
                 self.networks.reconcile(&self.bridge, ranges, self.is_strict, keeps_old).await;
-            if matches!(routed, Ok(true)) {
+            if let Ok(networks) = &routed
+                && !networks.is_empty()
+            {
                 // This fails only when the daemon stops.
-                let _ = tables.end_rerouted_flows().await;
+                let _ = tables.end_rerouted_flows(networks.clone()).await;
             }
             self.networks_failure =
                 routed.err().filter(|_| result.is_ok()).map(|it| it.diagnosis());

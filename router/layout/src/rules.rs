@@ -67,6 +67,17 @@ pub const POLICIES: TableId = TableId {
     ],
 };
 
+/// The table that notes the addresses and ports of new flows, while the host tracks many.
+pub const FLOWS: TableId = TableId {
+    family: TableFamily::Inet,
+    name: "weft_flows",
+    // After all translations and filters, and before connection tracking confirms a flow.
+    hooks: &[
+        hook("input", "filter hook input priority 10000", &[]),
+        hook("postrouting", "filter hook postrouting priority 10000", &[]),
+    ],
+};
+
 /// The table with all translations. It also observes the flows of gateways and exits.
 pub const NAT: TableId = TableId {
     family: TableFamily::Inet,

@@ -10,6 +10,7 @@
 //! opening TCP connections to each other, and the kernel keeps an idle connection for five days.
 
 mod hold;
+mod index;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -221,6 +222,7 @@ pub(crate) struct Conntrack {
     deleting: Netfilter,
     /// Whether filters for IPv6 addresses select the right flows, once that was tested.
     filters_ipv6: Option<bool>,
+    pub(crate) index: index::Index,
 }
 
 impl Conntrack {
@@ -232,6 +234,7 @@ impl Conntrack {
     /// # Errors
     /// As for [`Self::delete`].
     pub(crate) fn forget(&mut self, addresses: &BTreeSet<IpAddr>) -> io::Result<()> {
+        let addresses = &self.index.used(addresses);
         let of = |address: &IpAddr| about(DELETE, ACK, *address, &[End::Source, End::Destination]);
         let mut requests = addresses.iter().flat_map(of);
         // Older kernels take the request for one about a single flow, and refuse it because the protocol
@@ -263,6 +266,11 @@ impl Conntrack {
         at: Option<&BTreeSet<IpAddr>>,
         judge: impl Fn(&Flow) -> Option<Ending>,
     ) -> io::Result<usize> {
+        let used = at.map(|at| self.index.used(at));
+        let at = used.as_ref();
+        if at.is_some_and(BTreeSet::is_empty) {
+            return Ok(0);
+        }
         let is_sparse = Usage::read().is_some_and(|usage| !usage.reaches(SPARSE));
         let is_selected = |flow: &Flow| {
             at.is_none_or(|at| at.contains(&flow.source) || at.contains(&flow.destination))

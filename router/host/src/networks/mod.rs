@@ -75,7 +75,8 @@ impl NetworkRoutes {
         self.conflicts.iter().cloned()
     }
 
-    /// Corrects the kernel's routes and rules. Returns whether any had to change. `ranges` are the mesh's, or none if the host has
+    /// Corrects the kernel's routes and rules. Returns the destinations whose way may have changed.
+    /// `ranges` are the mesh's, or none if the host has
     /// no address there. `is_strict` tells whether `rp_filter` is strict. With `keeps_old`, nothing is deleted, because
     /// the tables of an earlier release may set other marks.
     pub(crate) async fn reconcile(
@@ -84,17 +85,19 @@ impl NetworkRoutes {
         ranges: &[IpNet],
         is_strict: bool,
         keeps_old: bool,
-    ) -> Result<bool, HostError> {
-        let Some((port, state)) = &self.wanted else { return Ok(false) };
+    ) -> Result<Vec<IpNet>, HostError> {
+        let Some((port, state)) = &self.wanted else { return Ok(Vec::new()) };
         let present = all_rules(bridge.handle()).await;
         let all = present.as_deref().unwrap_or_default();
         let foreign = contenders(all, bridge.name()).await?;
         let mut wanted = RoutesAndRules::default();
         self.conflicts.clear();
+        let mut has_rules_for_mesh = false;
         for range in ranges.iter().map(IpNet::trunc) {
             let Placement { first, is_contested, tables, conflict } =
                 place(&foreign, &priorities(all, range), range, state);
             self.conflicts.extend(conflict);
+            has_rules_for_mesh |= is_contested || !tables.is_empty();
             wanted
                 .rules
                 .extend(tables.into_iter().map(|it| rules::for_longer_routes(range, first, it)));
@@ -108,9 +111,10 @@ impl NetworkRoutes {
             bridge.validate_sources_by_mark().await?;
         }
         let is_empty = wanted.routes.is_empty();
+        let all_routed = Vec::from_iter(wanted.routes.iter().map(|route| route.to));
         // New routes and rules are added before old ones are deleted, so that no address is ever unguarded.
-        let (has_added, stale) = match std::mem::replace(&mut self.is_clean, false) && is_empty {
-            true => (false, Vec::new()),
+        let (mut changed, stale) = match std::mem::replace(&mut self.is_clean, false) && is_empty {
+            true => (Vec::new(), Vec::new()),
             false => {
                 let own = self.numbers.survey(all, bridge.index()).await?;
                 routes::add(bridge, wanted.routes, &self.numbers, own).await?
@@ -123,10 +127,15 @@ impl NetworkRoutes {
             present => rules::set(bridge.handle(), present?, wanted.rules, keeps_old).await?,
         };
         let stale = if keeps_old { Vec::new() } else { stale };
-        let has_changed = has_added || has_changed_rules || !stale.is_empty();
+        changed.extend(stale.iter().map(|route| destination(route).unwrap_or_default()));
+        if has_changed_rules {
+            // Rules lead to these routes, or past those of other software to the mesh.
+            let is_about_mesh = has_rules_for_mesh || changed.is_empty();
+            changed.extend(all_routed.into_iter().chain(is_about_mesh.then(IpNet::default)));
+        }
         routes::delete(bridge.handle(), stale).await?;
         self.is_clean = is_empty && !keeps_old;
-        Ok(has_changed)
+        Ok(changed)
     }
 }
 

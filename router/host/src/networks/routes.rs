@@ -85,14 +85,14 @@ pub(super) async fn guards() -> Result<Vec<RouteMessage>, HostError> {
     Ok(found)
 }
 
-/// Adds the routes that are missing. Returns whether there were any, and those of the present routes that are no
+/// Adds the routes that are missing. Returns their destinations, and those of the present routes that are no
 /// longer wanted.
 pub(super) async fn add(
     bridge: &Bridge,
     wanted: Vec<Entry>,
     numbers: &Numbers,
     mut stale: Vec<RouteMessage>,
-) -> Result<(bool, Vec<RouteMessage>), HostError> {
+) -> Result<(Vec<IpNet>, Vec<RouteMessage>), HostError> {
     let place = |entry: Entry| Entry { table: numbers.of(entry.table), ..entry };
     let mut missing = BTreeSet::from_iter(wanted.into_iter().map(place));
     stale.retain(|route| {
@@ -114,7 +114,7 @@ pub(super) async fn add(
         }
         added.map_err(HostError::during(format!("add the route to {to}")))?;
     }
-    Ok((!missing.is_empty(), stale))
+    Ok((missing.iter().map(|route| route.to).collect(), stale))
 }
 
 /// Deletes routes. A new one may have replaced some of them.

@@ -31,7 +31,9 @@ pub(super) fn cut_flows(
     is_chosen: fn(&Flow) -> bool,
 ) -> io::Result<()> {
     let at = match tightening {
-        Tightening::At(addresses) if addresses.is_empty() => return Ok(()),
+        Tightening::AtPorts(addresses, ports) => {
+            Some(addresses).filter(|_| !conntrack.index.may_have_ports(ports))
+        }
         Tightening::At(addresses) => Some(addresses),
         Tightening::Anywhere => None,
     };

@@ -44,7 +44,7 @@ pub(super) enum Request {
     Find(&'static TableId, &'static str, Vec<Key>, Reply<Vec<Key>>),
     Count(Vec<PolicyStatus>, oneshot::Sender<Vec<PolicyStatus>>),
     Check(Vec<Attachment>, oneshot::Sender<Vec<Attachment>>),
-    Rerouted(Reply<()>),
+    Rerouted(Vec<ipnet::IpNet>, Reply<()>),
     Note(Seen),
     Sample(Sample),
     Stop(Kept),
@@ -163,9 +163,9 @@ impl OptionalTables {
         self.call(Request::Bypassed).await
     }
 
-    /// Ends the flows that need another translation after a change of the routes.
-    pub async fn end_rerouted_flows(&self) -> Result<(), Diagnosis> {
-        self.call(Request::Rerouted).await
+    /// Ends the flows that need another translation after a change of the routes to these networks.
+    pub async fn end_rerouted_flows(&self, networks: Vec<ipnet::IpNet>) -> Result<(), Diagnosis> {
+        self.call(|reply| Request::Rerouted(networks, reply)).await
     }
 
     /// Replaces a table of the kernel paths. `None` deletes it.

@@ -11,7 +11,7 @@ use std::time::Instant;
 use tracing::{info, warn};
 use weft_desired::networks::NetworkState;
 use weft_desired::policy::{Basis, InForce, PolicyState};
-use weft_layout::rules::{FORMER, LATCH, NAT, NETWORKS, PLAIN_ROUTES, VXLAN};
+use weft_layout::rules::{FLOWS, FORMER, LATCH, NAT, NETWORKS, PLAIN_ROUTES, VXLAN};
 use weft_policy::nft::{POLICIES, PORTS, Port, Selections, TableId, Tightening, Transaction};
 
 use super::abilities::Abilities;
@@ -41,7 +41,7 @@ pub(super) struct Kernel {
     abilities: Abilities,
     pub(super) store: Store,
     pub(super) latches: Latches,
-    conntrack: Conntrack,
+    pub(super) conntrack: Conntrack,
     /// Whether the module `br_netfilter` was missing at the last check.
     was_bypassed: bool,
     /// Whether published ports lacked `route_localnet` at the last check.
@@ -49,6 +49,8 @@ pub(super) struct Kernel {
     nat: NatParts,
     /// Whether translations or routes have changed since the flows were checked.
     may_have_stale_flows: bool,
+    /// The networks whose routes have changed since then, if that is all.
+    rerouted: BTreeSet<ipnet::IpNet>,
     /// Whether this daemon has not installed any policies yet.
     is_first: bool,
     /// Whether flows may have been tracked without rules, and are not checked yet.
@@ -156,7 +158,9 @@ impl Kernel {
                     tightening =
                         Tightening::At(vacated(&before.cluster.others, &state.cluster.others));
                 }
-                if let Tightening::At(addresses) = &mut tightening {
+                if let Tightening::At(addresses) | Tightening::AtPorts(addresses, _) =
+                    &mut tightening
+                {
                     addresses.retain(|address| !moved.contains(address));
                 }
             }
@@ -274,6 +278,11 @@ impl Kernel {
         self.store.invalidate();
     }
 
+    /// Keeps an index of the tracked flows while there are many.
+    pub(super) fn index_flows(&mut self, count: usize) {
+        self.conntrack.index.maintain(count, &self.options.ranges, Instant::now());
+    }
+
     /// Deletes connections of a Pod that opened too many, and returns its port and the number that it had.
     pub(super) fn relieve(&mut self, max: usize) -> io::Result<Option<(&Port, usize)>> {
         let Some(Installed { state, .. }) = &self.installed else { return Ok(None) };
@@ -286,6 +295,6 @@ pub(crate) fn remove_tables() -> Result<(), NftError> {
     crate::trace::remove_leftovers(&mut Netfilter::default());
     // This fails if the kernel has no tables of this family.
     let _ = transaction::run(&Transaction::deletion(&PLAIN_ROUTES).to_string());
-    let all = TABLES.into_iter().chain(FORMER);
+    let all = TABLES.into_iter().chain(FORMER).chain([&FLOWS]);
     transaction::run(&all.map(|id| Transaction::deletion(id).to_string()).collect::<String>())
 }

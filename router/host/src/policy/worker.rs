@@ -106,6 +106,7 @@ impl Worker {
 
     pub(super) fn run(mut self, queue: &mpsc::Receiver<Request>) {
         crate::trace::remove_leftovers(&mut self.netlink);
+        self.kernel.conntrack.index.remove();
         // Pods of an earlier daemon may be waiting for the first check.
         let (mut check_at, mut early_at) = (Instant::now(), Instant::now());
         loop {
@@ -190,8 +191,8 @@ impl Worker {
                         let found = self.kernel.store.find(id, set, keys);
                         let _ = reply.send(found.map_err(|error| error.to_string().into()));
                     }
-                    Request::Rerouted(reply) => {
-                        self.kernel.invalidate_translations();
+                    Request::Rerouted(networks, reply) => {
+                        self.kernel.invalidate_translations(networks);
                         rerouted.push(reply);
                     }
                     Request::Count(rows, reply) => self.count(rows, reply),
@@ -216,6 +217,7 @@ impl Worker {
     }
 
     fn remove(&mut self, kept: Kept) {
+        self.kernel.conntrack.index.remove();
         self.kernel.apply_latches(true);
         if kept != Kept::ForPods {
             self.passage.close();
@@ -266,7 +268,9 @@ impl Worker {
             self.note_repair(&format!("the latch of {name} was deleted"), None);
         }
         self.conntrack_backoff = self.conntrack_backoff.saturating_sub(1);
-        if let Some(usage) = Usage::read().filter(|usage| usage.is_nearly_full())
+        let usage = Usage::read();
+        self.kernel.index_flows(usage.map_or(0, |it| it.count));
+        if let Some(usage) = usage.filter(|usage| usage.is_nearly_full())
             && self.conntrack_backoff == 0
         {
             self.relieve(usage);
@@ -344,6 +348,7 @@ impl Worker {
         self.kernel.invalidate();
         self.repair(true);
         crate::trace::remove_leftovers(&mut self.netlink);
+        self.kernel.conntrack.index.remove();
     }
 
     /// With `enforce`, installs all tables; then each optional one whose content is still unknown. Damage counts as repaired

@@ -11,6 +11,8 @@ use super::{Action, Command, Key, Line, Match, Ruleset, Transaction};
 pub enum Tightening {
     /// These addresses. If there are none, everything stays allowed.
     At(BTreeSet<IpAddr>),
+    /// These addresses, and connections to these ranges of ports at any address.
+    AtPorts(BTreeSet<IpAddr>, Vec<(u16, u16)>),
     /// All addresses.
     Anywhere,
 }
@@ -76,11 +78,28 @@ impl Ruleset {
             }
         }
         let comes_or_goes = |map: &str| old.sets.contains_key(map) != self.sets.contains_key(map);
-        let tightened = |chain: &&String| match (old.chains.get(*chain), self.chains.get(*chain)) {
-            (Some(old_lines), Some(lines)) => !only_allows_more(old_lines, lines, comes_or_goes),
-            _ => false,
-        };
-        if chains.iter().any(tightened) { Tightening::Anywhere } else { Tightening::At(at) }
+        let mut ports = Vec::new();
+        for (before, after) in
+            chains.into_iter().filter_map(|it| old.chains.get(it).zip(self.chains.get(it)))
+        {
+            if only_allows_more(before, after, comes_or_goes) {
+                continue;
+            }
+            // Connections to other ports pass the chain as if these lines were not there.
+            let [before, after] = [(before, after), (after, before)].map(|(lines, others)| {
+                let is_kept = |line: &Line| {
+                    others.iter().any(|it| it.matches == line.matches && it.action == line.action)
+                };
+                let (changed, rest): (Vec<_>, Vec<_>) =
+                    lines.iter().cloned().partition(|it| ports_of(it).is_some() && !is_kept(it));
+                ports.extend(changed.iter().filter_map(ports_of).flatten().copied());
+                rest
+            });
+            if !only_allows_more(&before, &after, comes_or_goes) {
+                return Tightening::Anywhere;
+            }
+        }
+        if ports.is_empty() { Tightening::At(at) } else { Tightening::AtPorts(at, ports) }
     }
 
     /// Returns the effect of each set that lines use, and of each map here or in `next`. A Pod in a map is isolated.
@@ -104,6 +123,14 @@ impl Ruleset {
         }
         effects
     }
+}
+
+/// Returns the ports to which a line is limited.
+fn ports_of(line: &Line) -> Option<&Vec<(u16, u16)>> {
+    line.matches.iter().find_map(|matching| match matching {
+        Match::Ports(_, ports) if !ports.is_empty() => Some(ports),
+        _ => None,
+    })
 }
 
 /// Returns the map in which a line looks a Pod up.

@@ -245,7 +245,13 @@ proptest! {
             Ruleset::compile(cluster, BRIDGE, is_local).with_drop_log()
         });
         let transaction = new.transaction_from(Some(&old));
-        let Tightening::At(addresses) = new.tightening(&old, &transaction) else { return Ok(()) };
+        let (addresses, ports) = match new.tightening(&old, &transaction) {
+            Tightening::At(addresses) => (addresses, Vec::new()),
+            Tightening::AtPorts(addresses, ports) => (addresses, ports),
+            Tightening::Anywhere => return Ok(()),
+        };
+        let is_named = |port| ports.iter().any(|(first, last)| (*first..=*last).contains(&port));
+        let traffics = Vec::from_iter(traffics.into_iter().filter(|it| !matches!(it, Traffic::Port(_, port) if is_named(*port))));
         for family in [Family::V4, Family::V6] {
             let ends = both_ends(&before, &after, family);
             for &(source, from) in &ends {

@@ -36,7 +36,7 @@ const PREPARE: &str = "ufw allow 6783:6784/udp; ufw --force enable
     ip link add lan type veth peer name lan-end; for it in lan lan-end; do ip link set $it addrgenmode none; ip link set $it up; done
     ip address add 192.168.HOST.1/24 dev lan; ip rule add priority 20000 table 52
     docker network create --ipv6=false plain; docker run -d --name both --network plain --stop-signal KILL busybox sleep 1000
-    sysctl -w net.ipv4.ip_forward=0";
+    sysctl -w net.ipv4.ip_forward=0 net.netfilter.nf_conntrack_udp_timeout=900";
 
 fn state(machines: &Machines) -> BTreeSet<String> {
     machines.sh(1, STATE).lines().map(str::to_owned).collect()
@@ -86,6 +86,7 @@ fn manual_lists_all_changes_and_a_purge_undoes_them() {
         docker run -d --network weft --label app=out -p 8080:80 --stop-signal KILL busybox sleep 1000
         echo '{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: p}, spec: {podSelector: {}}}' | weft policy apply -f -",
     );
+    machines.sh(1, "bash -c 'for port in {20000..31000}; do echo >/dev/udp/127.0.0.1/$port; done'");
     // The page has no number for published ports.
     let listed = [listed(), vec![("Ports".into(), "TCP 8080".into())]].concat();
     eventually("a host as in the manual", 2 * PATIENCE, || {

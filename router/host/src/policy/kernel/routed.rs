@@ -1,8 +1,10 @@
 //! Updates the tables for routed packets, and ends the flows whose translation they outdate.
 
+use ipnet::IpNet;
 use tracing::{debug, info};
 use weft_api::publish::PortProtocol;
 use weft_desired::host::HostState;
+use weft_desired::networks::NetworkState;
 use weft_desired::policy::PolicyState;
 use weft_layout::marks::FROM_OUTSIDE;
 use weft_layout::rules::{NAT, NETWORKS};
@@ -28,7 +30,7 @@ impl Kernel {
             return Vec::new();
         }
         // The new rules would let streams into a LAN that were tracked without a translation while it was down.
-        if known.is_some_and(|known| known.gateway_to != state.networks.gateway_to) {
+        if known.as_ref().is_some_and(|known| known.gateway_to != state.networks.gateway_to) {
             let former = self.store.former.clone();
             (self.networks, self.may_have_stale_flows) = (Some(state.networks.clone()), true);
             self.end_stale_flows();
@@ -37,8 +39,14 @@ impl Kernel {
         let Options { bridge, ranges, .. } = &self.options;
         let [guards, translations] =
             networks(bridge, ranges, &state.networks, self.abilities.rewrites);
-        (self.nat.networks, self.nat.external, self.may_have_stale_flows) =
-            (translations, external, true);
+        match known
+            .filter(|_| external == self.nat.external)
+            .and_then(|known| changed_routes(&known, &state.networks))
+        {
+            Some(networks) => self.rerouted.extend(networks),
+            None => self.may_have_stale_flows = true,
+        }
+        (self.nat.networks, self.nat.external) = (translations, external);
         [(&NETWORKS, guards)].into_iter().chain(self.nat_table()).collect()
     }
 
@@ -103,19 +111,21 @@ impl Kernel {
             .map_or(Ok(()), |(host, _)| self.configure_host(&host, &Routers::default()).map(drop))
     }
 
-    /// Makes the next [`Self::end_stale_flows`] check the flows, because routes have changed.
-    pub(in crate::policy) fn invalidate_translations(&mut self) {
-        self.may_have_stale_flows = true;
+    /// Makes the next [`Self::end_stale_flows`] check the flows, if any may concern these networks.
+    pub(in crate::policy) fn invalidate_translations(&mut self, networks: Vec<IpNet>) {
+        self.rerouted.extend(networks);
     }
 
     /// Ends the flows with an outdated translation, if there may be any. After an error, the next call tries again.
     pub(in crate::policy) fn end_stale_flows(&mut self) {
-        let (true, Some((host, _)), Some(networks)) =
-            (self.may_have_stale_flows, &self.nat.host, &self.networks)
-        else {
+        let (Some((host, _)), Some(networks)) = (&self.nat.host, &self.networks) else { return };
+        if host.addresses.is_empty() || !self.may_have_stale_flows && self.rerouted.is_empty() {
             return;
-        };
-        if host.addresses.is_empty() {
+        }
+        self.may_have_stale_flows |=
+            self.conntrack.index.may_have_networks(&std::mem::take(&mut self.rerouted));
+        if !self.may_have_stale_flows {
+            self.store.former = Former::new(host, networks);
             return;
         }
         let (ranges, former) = (&self.options.ranges, &self.store.former);
@@ -138,4 +148,18 @@ impl Kernel {
             self.may_have_stale_flows = false;
         }
     }
+}
+
+/// Returns the networks whose routes differ, unless anything else differs that translations depend on.
+fn changed_routes(before: &NetworkState, after: &NetworkState) -> Option<Vec<IpNet>> {
+    let rest = |state: &NetworkState| NetworkState {
+        routes: Default::default(),
+        guests: Vec::new(),
+        host: None,
+        ..state.clone()
+    };
+    let applies_to_all = (&before.guests, before.host) != (&after.guests, after.host);
+    let all = before.routes.keys().chain(after.routes.keys()).copied();
+    let changed = all.filter(|to| applies_to_all || before.routes.get(to) != after.routes.get(to));
+    (rest(before) == rest(after)).then(|| changed.collect())
 }
