@@ -1,10 +1,10 @@
 //! Finds the few parts in which a cluster differs from an earlier one, so that work can be limited to them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::{Cluster, NetworkPolicy, Pod};
+use crate::{Cluster, NetworkPolicy, Pod, PodGroup};
 
 /// The number of changed policies from which it costs less to look at everything.
 const MANY_POLICIES: usize = 16;
@@ -71,4 +71,15 @@ pub(crate) fn changed_values<'a, K: Ord, V: PartialEq>(
     }
     changed.extend(old.map(|(_, gone)| [Some(gone), None]));
     changed
+}
+
+/// Returns the Pods that are only in the former groups, and those that are only in the new ones. It compares their places
+/// in memory.
+pub(crate) fn changed_members(before: &[PodGroup], after: &[PodGroup]) -> [Vec<Arc<Pod>>; 2] {
+    fn only_in<T: ?Sized>(these: &[Arc<T>], others: &[Arc<T>]) -> Vec<Arc<T>> {
+        let others: BTreeSet<_> = others.iter().map(|it| Arc::as_ptr(it).addr()).collect();
+        these.iter().filter(|it| !others.contains(&Arc::as_ptr(it).addr())).cloned().collect()
+    }
+    let [before, after] = [only_in(before, after).concat(), only_in(after, before).concat()];
+    [only_in(&before, &after), only_in(&after, &before)]
 }

@@ -10,8 +10,11 @@ use std::sync::Arc;
 
 use super::policies::map_name;
 use super::{Command, Key, Port, Ruleset, Table, Transaction, networks, pod_number};
-use crate::delta::changed_values;
+use crate::delta::{changed_members, changed_values};
 use crate::{Cluster, Delta, Direction, Family, NetworkPolicy, Pod};
+
+/// The number of changed Pods of other nodes from which the whole cluster is compiled.
+const MANY_PODS: usize = 64;
 
 impl Ruleset {
     /// Returns excerpts of `before`, from which this ruleset was compiled, and of `after`. `None` if they differ too much.
@@ -22,8 +25,14 @@ impl Ruleset {
         is_local: impl Fn(&Pod) -> bool,
     ) -> Option<[Cluster; 2]> {
         let Delta { removed, added, policies } = Delta::new(before, after);
-        let policies = policies.filter(|_| before.others == after.others)?;
-        let (old, new) = (before.pods.get(removed.clone())?, after.pods.get(added)?);
+        let (policies, [gone, come]) = (policies?, changed_members(&before.others, &after.others));
+        if gone.len() + come.len() > MANY_PODS {
+            return None;
+        }
+        let (old, new) = (
+            &[before.pods.get(removed.clone())?, &gone].concat()[..],
+            &[after.pods.get(added)?, &come].concat()[..],
+        );
         let staying =
             || before.pods.iter().take(removed.start).chain(before.pods.iter().skip(removed.end));
         let changes_class = |pod: &Pod| {
@@ -48,12 +57,17 @@ impl Ruleset {
         };
         let (mut classes, mut kept, mut changed) =
             (BTreeSet::new(), Vec::new(), Vec::from_iter(old.iter().chain(new)));
-        let grouped = || before.others.iter().flat_map(|group| group.iter());
-        for pod in staying().chain(grouped()).filter(|pod| pod.is_selectable()) {
+        let grouped = || {
+            before
+                .others
+                .iter()
+                .flat_map(|group| group.iter())
+                .filter(|pod| !gone.iter().any(|it| Arc::ptr_eq(it, pod)))
+        };
+        for pod in staying().chain(grouped()).filter(|pod| pod.is_selectable() && is_local(pod)) {
             let (is_changed, class) =
                 (changes_class(pod), pod.addresses.first().copied().map(class));
-            if (is_changed || class.is_none_or(|class| !classes.contains(&class))) && is_local(pod)
-            {
+            if is_changed || class.is_none_or(|class| !classes.contains(&class)) {
                 kept.push(pod.clone());
                 classes.extend(class.filter(|_| !is_changed));
                 changed.extend(is_changed.then_some(pod));

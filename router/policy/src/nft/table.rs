@@ -1,6 +1,6 @@
 //! The content of an nftables table, and the smallest change from one content to another.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 
@@ -260,8 +260,12 @@ fn missing(
     if elements == other {
         return Elements::new();
     }
-    let [elements, other] = [elements, other].map(|set| set.iter().collect::<BTreeSet<_>>());
-    elements.difference(&other).map(|(key, value)| ((*key).clone(), (*value).clone())).collect()
+    let mut other = other.iter().peekable();
+    let is_missing = |element: &(&Key, &Option<Value>)| {
+        while other.next_if(|it| it < element).is_some() {}
+        other.peek() != Some(element)
+    };
+    elements.iter().filter(is_missing).map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
 impl fmt::Display for Transaction {

@@ -212,10 +212,14 @@ proptest! {
         edits in prop::collection::vec(arbitrary_edit(), 1..8),
     ) {
         let compile = |cluster: &Cluster| Ruleset::compile(cluster, BRIDGE, is_local);
+        let grouped = |cluster: &Cluster| {
+            let (pods, others): (Vec<_>, Vec<_>) = cluster.pods.iter().cloned().partition(|pod| is_local(pod));
+            Cluster { pods, others: others.chunks(2).map(PodGroup::from).collect(), ..cluster.clone() }
+        };
         for edit in edits {
             let (before, mut ruleset) = (cluster.clone(), compile(&cluster));
             edit.apply(&mut cluster);
-            let Some([old, new]) = ruleset.excerpts(&before, &cluster, is_local).map(|both| both.each_ref().map(compile)) else { continue };
+            let Some([old, new]) = ruleset.excerpts(&grouped(&before), &grouped(&cluster), is_local).map(|both| both.each_ref().map(compile)) else { continue };
             let transaction = new.transaction_from(Some(&old));
             if transaction.holds_for_whole() {
                 prop_assert_eq!(&transaction, &compile(&cluster).transaction_from(Some(&ruleset)));
