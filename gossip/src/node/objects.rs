@@ -257,7 +257,7 @@ impl Node {
         let records: Vec<_> = records
             .filter(|record| is_cached(record))
             .filter_map(|record| self.missed.in_force(record))
-            .map(|record| record.signed().clone())
+            .map(|record| record.signed())
             .collect();
         codec::encode(&records)
     }

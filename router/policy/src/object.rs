@@ -50,7 +50,7 @@ pub struct Pod {
     /// Its name.
     pub name: String,
     /// Its labels.
-    pub labels: Labels,
+    pub labels: std::sync::Arc<Labels>,
     /// The addresses assigned to it: `status.podIPs`.
     pub addresses: Vec<IpAddr>,
     /// Its MAC address, where known.

@@ -75,7 +75,7 @@ impl KnownPod {
         };
         let annotations = &object.value["metadata"]["annotations"];
         (!pod.host_network).then(|| Self {
-            labels: pod.labels,
+            labels: std::sync::Arc::unwrap_or_clone(pod.labels),
             ports: pod.ports.into_iter().map(port).collect(),
             finished: pod.finished,
             static_uid: annotations[STATIC_UID].as_str().map(str::to_owned),

@@ -1,6 +1,6 @@
 //! Pods as policies see them: those of this node, and those that other nodes publish.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv6Addr;
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use weft_gossip::limits::MAX_POD;
 use weft_gossip::{PodChange, PodInfo, PodPort};
 use weft_layout::{Mac, host_ifname, mac_for};
 use weft_policy::nft::Port;
-use weft_policy::{Isolation, Membership, NamedPort, Pod, PodGroup, Protocol, link_local};
+use weft_policy::{Isolation, Labels, Membership, NamedPort, Pod, PodGroup, Protocol, link_local};
 
 use super::containers::isolation_of;
 use super::record;
@@ -27,7 +27,7 @@ pub(crate) fn local_pod(attachment: &Attachment, node: &str) -> Pod {
     Pod {
         namespace: attachment.namespace().to_owned(),
         name: attachment.pod.clone().unwrap_or_else(|| attachment.container.clone()),
-        labels: attachment.labels.clone(),
+        labels: attachment.labels.clone().into(),
         addresses: attachment.ips.iter().map(IpNet::addr).collect(),
         mac: attachment.mac.parse::<Mac>().ok().map(|mac| mac.octets()),
         ports: attachment.ports.iter().filter_map(named).collect(),
@@ -143,6 +143,9 @@ fn number_of(protocol: Protocol) -> u8 {
 #[derive(Debug, Default)]
 pub(super) struct RemotePods {
     nodes: BTreeMap<PeerName, RemoteNode>,
+    /// The labels, which replicas share, and the number of them after unused ones were last dropped.
+    labels: BTreeSet<Arc<Labels>>,
+    used_labels: usize,
 }
 
 #[derive(Debug)]
@@ -167,7 +170,16 @@ impl RemotePods {
             group: None,
             has_confined: false,
         });
-        match pod.map(|pod| remote_pod(pod, &node_pods.name)) {
+        if self.labels.len() > 2 * self.used_labels {
+            self.labels.retain(|labels| Arc::strong_count(labels) > 1);
+            self.used_labels = self.labels.len();
+        }
+        let share = |pod: Pod| {
+            let labels = self.labels.get(&pod.labels).unwrap_or(&pod.labels).clone();
+            self.labels.insert(labels.clone());
+            Pod { labels, ..pod }
+        };
+        match pod.map(|pod| remote_pod(pod, &node_pods.name)).map(share) {
             // A change of the ring that was reverted can report a Pod that is still the same.
             Some(pod) if node_pods.pods.get(&slot).is_some_and(|known| **known == pod) => return,
             Some(pod) => drop(node_pods.pods.insert(slot, Arc::new(pod))),

@@ -16,7 +16,7 @@ const OTHER: &str = " other";
 
 /// Returns all labels of a Pod's record.
 pub(crate) fn labels_of(pod: &Pod) -> Labels {
-    let mut labels = pod.labels.clone();
+    let mut labels = Labels::clone(&pod.labels);
     for Membership { network, isolation, is_own } in &pod.networks {
         let end = if *is_own { "" } else { OTHER };
         labels.insert(format!("{NETWORK}{network}"), format!("{}{end}", isolation.as_str()));
@@ -43,7 +43,7 @@ pub(super) fn pod_with(labels: Vec<(String, String)>) -> Pod {
         } else if key == UNHEALTHY {
             pod.is_unhealthy = true;
         } else {
-            pod.labels.insert(key, value);
+            std::sync::Arc::make_mut(&mut pod.labels).insert(key, value);
         }
     }
     pod
@@ -66,7 +66,7 @@ mod tests {
             ("shop_front", Isolation::Isolated, false),
         ];
         let pod = Pod {
-            labels: [("app".into(), "db".into())].into(),
+            labels: Labels::from([("app".into(), "db".into())]).into(),
             networks: networks.map(membership).into(),
             aliases: vec!["db".into(), "sql.example".into()],
             is_unhealthy: true,

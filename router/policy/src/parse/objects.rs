@@ -109,7 +109,7 @@ pub(super) fn namespace(reader: &mut Reader, mut top: Fields<'_>) -> Option<Name
 /// Reads a Pod. Fields that no verdict depends on are ignored.
 pub(super) fn pod(reader: &mut Reader, mut top: Fields<'_>) -> Option<Pod> {
     let Metadata { namespace, name, labels } = metadata(reader, &mut top, "Pod", true)?;
-    let mut pod = Pod { namespace, name, labels, ..Pod::default() };
+    let mut pod = Pod { namespace, name, labels: labels.into(), ..Pod::default() };
     pod_spec(reader, &mut top, &mut pod);
     if let Some(mut status) = top.object(reader, "status") {
         let phase = status.text(reader, "phase");
@@ -139,7 +139,7 @@ pub(super) fn workload(
     let mut template = path.iter().try_fold(top, |mut outer, key| outer.object(reader, key))?;
     let mut pod = Pod { namespace, name: format!("{name}[{kind}]"), ..Pod::default() };
     if let Some(mut fields) = template.object(reader, "metadata") {
-        pod.labels = labels(reader, &mut fields, "labels");
+        pod.labels = labels(reader, &mut fields, "labels").into();
         fields.allow(&SERVER_METADATA);
         fields.allow(&["annotations", "name", "namespace"]);
         fields.finish(reader);

@@ -26,7 +26,7 @@ fn attach_waits_for_the_lists_and_the_pod() {
         handle(&mut engine, event, at(2));
         let outputs = collect(&mut engine, &mut disk, at(2));
         if uid == 1 {
-            assert_eq!(outputs.pod("web").labels, BTreeMap::from([("app".into(), "web".into())]));
+            assert_eq!(*outputs.pod("web").labels, BTreeMap::from([("app".into(), "web".into())]));
         }
     }
     assert!(attached.reply().is_ok());
@@ -88,13 +88,13 @@ fn pods_are_attached_with_known_data_while_the_api_is_unreachable() {
     assert_eq!(served.policies(), ["closed"]);
     attach(&mut engine, attach_request("c2", "known", Some("known-1")), at(4));
     let served = collect(&mut engine, &mut disk, at(4));
-    assert_eq!(served.pod("known").labels, BTreeMap::from([("app".into(), "a".into())]));
+    assert_eq!(*served.pod("known").labels, BTreeMap::from([("app".into(), "a".into())]));
     assert_eq!(engine.kubernetes.as_ref().unwrap().metrics().unknown_pods, 1);
     // When the API is reachable again, its data takes effect at once.
     let web = pod("web", 1, json!({ "app": "web" }), "Running");
     handle(&mut engine, Event::Listed(Resource::Pods, vec![web]), at(9));
     let outputs = collect(&mut engine, &mut disk, at(9));
-    assert_eq!(outputs.pod("web").labels, BTreeMap::from([("app".into(), "web".into())]));
+    assert_eq!(*outputs.pod("web").labels, BTreeMap::from([("app".into(), "web".into())]));
     assert_eq!(
         outputs.pod("known").labels["app"],
         "a",

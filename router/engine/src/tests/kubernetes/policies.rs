@@ -48,7 +48,7 @@ fn policies_survive_a_restart_while_the_api_is_unreachable() {
     let mut engine = founder_in_api_mode(restored(&disk));
     let first = collect(&mut engine, &mut disk, at(0));
     assert_eq!(first.policies(), ["a"]);
-    assert_eq!(first.pod("web").labels, BTreeMap::from([("app".into(), "a".into())]));
+    assert_eq!(*first.pod("web").labels, BTreeMap::from([("app".into(), "a".into())]));
     for resource in Resource::ALL {
         handle(&mut engine, unreachable(resource), at(1));
     }

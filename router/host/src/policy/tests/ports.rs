@@ -75,7 +75,7 @@ fn segment(policies: &str) {
             weft_policy::Pod {
                 namespace: "default".to_owned(),
                 name: last.to_string(),
-                labels,
+                labels: Arc::new(labels),
                 addresses: vec![IpAddr::from([10, 32, 0, last])],
                 mac: Some(port.mac),
                 node: Some("here".to_owned()),

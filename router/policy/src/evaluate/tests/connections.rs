@@ -91,7 +91,7 @@ fn c8_verdict_follows_changes_of_labels_and_namespaces() {
     let y = Arc::make_mut(&mut cluster.namespaces).get_mut("y").unwrap();
     y.labels.insert("team".into(), "t".into());
     assert_eq!(table(&cluster, "80/tcp"), ["II..", "II..", "II..", "...."]);
-    Arc::make_mut(&mut cluster.pods[2]).labels = labels(&[("pod", "b")]);
+    Arc::make_mut(&mut cluster.pods[2]).labels = labels(&[("pod", "b")]).into();
     assert_eq!(table(&cluster, "80/tcp"), ["II..", "II..", "....", "...."]);
     Arc::make_mut(&mut cluster.namespaces).remove("y");
     assert_eq!(table(&cluster, "80/tcp"), closed);

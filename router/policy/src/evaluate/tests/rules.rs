@@ -197,7 +197,7 @@ fn r14_traffic_without_ports_needs_a_rule_without_ports() {
 fn r15_all_requirements_of_a_selector_must_match() {
     let matches = |selector: &str, pairs: &[(&str, &str)]| {
         let mut cluster = with(&[&format!("{{podSelector: {selector}}}")]);
-        Arc::make_mut(&mut cluster.pods[0]).labels = labels(pairs);
+        Arc::make_mut(&mut cluster.pods[0]).labels = labels(pairs).into();
         !http(&cluster, outside("192.0.2.1"), Endpoint::Pod(pod(&cluster, "x/a")))
     };
     let key = |operator: &str| format!("{{matchExpressions: [{{key: k, operator: {operator}}}]}}");

@@ -105,7 +105,8 @@ fn change(cluster: &mut Cluster, step: &UpstreamStep) {
     }
     if let Some(add) = &step.add_pod_labels {
         let index = index_of(cluster, &add.pod);
-        Arc::make_mut(&mut cluster.pods[index]).labels.extend(add.labels.clone());
+        Arc::make_mut(&mut Arc::make_mut(&mut cluster.pods[index]).labels)
+            .extend(add.labels.clone());
     }
     if let Some(set) = &step.set_ns_label {
         let namespace = Arc::make_mut(&mut cluster.namespaces).get_mut(&set.namespace).unwrap();
@@ -235,7 +236,7 @@ fn pod(
     Pod {
         namespace: namespace.to_owned(),
         name: name.to_owned(),
-        labels,
+        labels: labels.into(),
         addresses: vec![address],
         ports: served.collect(),
         ..Pod::default()

@@ -127,7 +127,7 @@ pub(crate) fn pod() -> impl Strategy<Value = Pod> {
                 networks,
                 namespace: namespace.to_owned(),
                 name: String::new(),
-                labels,
+                labels: labels.into(),
                 addresses,
                 ports,
                 host_network,

@@ -76,7 +76,7 @@ impl Edit {
             Self::LabelPod(index, labels) => {
                 if !cluster.pods.is_empty() {
                     let index = index.index(cluster.pods.len());
-                    Arc::make_mut(&mut cluster.pods[index]).labels = labels;
+                    Arc::make_mut(&mut cluster.pods[index]).labels = labels.into();
                 }
             }
             Self::MovePod(index, networks) => {
