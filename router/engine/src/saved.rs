@@ -30,11 +30,13 @@ pub enum Kind {
     Claims = 11,
     /// The shared objects that a reset has kept.
     Inheritance = 12,
+    /// The changes since [`Self::Kubernetes`] was written.
+    KubernetesChanges = 13,
 }
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Gossip,
         Self::Attachments,
         Self::Targets,
@@ -47,6 +49,7 @@ impl Kind {
         Self::Networks,
         Self::Claims,
         Self::Inheritance,
+        Self::KubernetesChanges,
     ];
 
     /// Returns whether this kind is in the journal. Each other kind has its own file.
@@ -69,6 +72,7 @@ impl Kind {
             Self::Networks => "networks",
             Self::Claims => "claims",
             Self::Inheritance => "inheritance",
+            Self::KubernetesChanges => "kubernetes-changes",
         }
     }
 

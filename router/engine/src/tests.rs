@@ -236,8 +236,11 @@ fn restored(disk: &BTreeMap<Kind, Saved>) -> Restored {
             .map(|it| serde_json::from_slice(&it.snapshot).unwrap())
             .unwrap_or_default(),
         peer_records: of(Kind::PeerRecords).unwrap_or_default(),
-        kubernetes: of(Kind::Kubernetes)
-            .map(|saved| serde_json::from_slice(&saved.snapshot).unwrap()),
+        kubernetes: of(Kind::Kubernetes).map(|whole| {
+            let read =
+                |saved: Saved| serde_json::from_slice::<SavedKubernetes>(&saved.snapshot).unwrap();
+            read(whole).with_changes(of(Kind::KubernetesChanges).map(read))
+        }),
         ..Restored::default()
     }
 }

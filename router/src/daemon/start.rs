@@ -389,8 +389,10 @@ fn restore(
     let claims =
         store.load_cache(Kind::Claims, "this node tests the addresses of members again", notes)?;
     let consequence = "this node waits for the Kubernetes API";
-    let kubernetes =
-        if api_mode { store.load_cache(Kind::Kubernetes, consequence, notes)? } else { None };
+    let mut load =
+        |kind| if api_mode { store.load_cache(kind, consequence, notes) } else { Ok(None) };
+    let (whole, changes) = (load(Kind::Kubernetes)?, load(Kind::KubernetesChanges)?);
+    let kubernetes = whole.map(|whole: weft_engine::SavedKubernetes| whole.with_changes(changes));
     for note in &recovered.notes {
         warn!("{note}");
     }

@@ -22,6 +22,9 @@ use crate::policy::parse::{NAMESPACE, POLICY, Parsed, PolicySet, read_value};
 /// The namespace whose UID identifies a cluster.
 const SYSTEM: &str = "kube-system";
 
+/// The number of objects from which changes are saved without the rest.
+const MANY_OBJECTS: usize = 32;
+
 /// The resources that policies are made of.
 pub(super) const POLICY_RESOURCES: [Resource; 3] =
     [Resource::Namespaces, Resource::NetworkPolicies, Resource::ClusterNetworkPolicies];
@@ -52,9 +55,52 @@ pub struct SavedKubernetes {
     pub(super) api_ports: Vec<u16>,
     #[serde(default)]
     pub(super) home: VerifiedOrigin,
+    /// The number of the whole state, or of the one that these changes follow. Releases up to 0.4.0 drop it.
+    #[serde(default)]
+    pub(super) serial: u64,
+    /// In changes: the objects that they replace or delete.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) replaced: BTreeSet<Name>,
+}
+
+/// The resource, namespace and name of an object.
+type Name = (String, String, String);
+
+fn name_of(resource: Resource, namespace: &str, name: &str) -> Name {
+    (resource.as_str().to_owned(), namespace.to_owned(), name.to_owned())
 }
 
 impl SavedKubernetes {
+    /// Returns the state after the saved changes, if these follow it.
+    #[must_use]
+    pub fn with_changes(self, changes: Option<Self>) -> Self {
+        let serial = changes.as_ref().map_or(0, |it| it.serial).max(self.serial);
+        let Some(mut next) = changes.filter(|it| it.serial == self.serial) else {
+            return Self { serial, ..self };
+        };
+        let stays = |resource, namespace: &str, name: &str| {
+            !next.replaced.contains(&name_of(resource, namespace, name))
+        };
+        let lists = [
+            (self.namespaces, &mut next.namespaces),
+            (self.policies, &mut next.policies),
+            (self.cluster_policies, &mut next.cluster_policies),
+        ];
+        for (resource, (earlier, objects)) in POLICY_RESOURCES.into_iter().zip(lists) {
+            objects.extend(earlier.into_iter().filter(|object| {
+                let text =
+                    |field: &str| object.value["metadata"][field].as_str().unwrap_or_default();
+                stays(resource, text("namespace"), text("name"))
+            }));
+        }
+        next.pods.extend(
+            self.pods
+                .into_iter()
+                .filter(|(key, _)| stays(Resource::Pods, &key.namespace, &key.name)),
+        );
+        next
+    }
+
     /// Returns the identity of the cluster to which the state belongs.
     pub fn cluster(&self) -> Option<&str> {
         // Releases before 0.3.0 saved it only with the namespaces.
@@ -105,6 +151,8 @@ pub(super) fn key_of(resource: Resource, id: &ObjectId) -> ObjectKey {
 pub(super) struct Cache {
     /// The kinds that have been listed at any time, also before a restart.
     listed: BTreeSet<Resource>,
+    /// The objects that have changed since the whole state was saved.
+    pub(super) replaced: BTreeSet<Name>,
     pub(super) namespaces: BTreeMap<ObjectId, ApiObject>,
     pub(super) policies: BTreeMap<ObjectId, ApiObject>,
     pub(super) cluster_policies: BTreeMap<ObjectId, ApiObject>,
@@ -161,21 +209,39 @@ impl Cache {
             }
         }
         cache.update_policy_set();
+        cache.replaced = saved.replaced;
         cache
     }
 
-    pub(super) fn saved(&self) -> SavedKubernetes {
-        let all = |objects: &BTreeMap<ObjectId, ApiObject>| {
-            let saved =
-                |it: &ApiObject| SavedObject { uid: it.uid.clone(), value: it.value.clone() };
-            objects.values().map(saved).collect()
+    /// Returns whether the changes are so small a part of the state that a file of their own is worthwhile.
+    pub(super) fn has_few_changes(&self) -> bool {
+        let all = self.all_objects().count() + self.pods.len();
+        all >= MANY_OBJECTS && self.replaced.len().pow(2) <= 2 * all
+    }
+
+    /// Returns all objects, or those that have changed since all were last returned.
+    pub(super) fn saved(&mut self, is_whole: bool) -> SavedKubernetes {
+        self.replaced.retain(|_| !is_whole);
+        let is_saved = |resource, namespace: &str, name: &str| {
+            is_whole || self.replaced.contains(&name_of(resource, namespace, name))
         };
+        let [namespaces, policies, cluster_policies] = POLICY_RESOURCES.map(|resource| {
+            let objects = self.all_objects().filter(|(of, id, _)| {
+                *of == resource && is_saved(resource, &id.namespace, &id.name)
+            });
+            objects
+                .map(|(.., it)| SavedObject { uid: it.uid.clone(), value: it.value.clone() })
+                .collect()
+        });
+        let pods =
+            self.pods.iter().filter(|(key, _)| is_saved(Resource::Pods, &key.namespace, &key.name));
         SavedKubernetes {
             complete: self.is_complete(),
-            namespaces: all(&self.namespaces),
-            policies: all(&self.policies),
-            cluster_policies: all(&self.cluster_policies),
-            pods: self.pods.clone().into_iter().collect(),
+            namespaces,
+            policies,
+            cluster_policies,
+            pods: pods.map(|(key, pod)| (key.clone(), pod.clone())).collect(),
+            replaced: self.replaced.clone(),
             ..SavedKubernetes::default()
         }
     }
@@ -190,11 +256,13 @@ impl Cache {
         self.listed.insert(resource);
         if let Some(held) = self.objects_mut(resource) {
             let present: BTreeSet<&ObjectId> = objects.iter().map(|object| &object.id).collect();
-            held.retain(|id, _| present.contains(id));
+            let gone = Vec::from_iter(held.keys().filter(|id| !present.contains(id)).cloned());
+            gone.iter().for_each(|id| self.delete(resource, id));
         } else if resource == Resource::Pods {
             let present: BTreeSet<PodKey> = objects.iter().map(PodKey::of).collect();
-            for (key, pod) in &mut self.pods {
-                pod.gone |= !present.contains(key);
+            for (key, pod) in self.pods.iter_mut().filter(|(key, _)| !present.contains(key)) {
+                pod.gone = true;
+                self.replaced.insert(name_of(resource, &key.namespace, &key.name));
             }
         }
         for object in objects {
@@ -202,21 +270,28 @@ impl Cache {
         }
     }
 
-    /// Adds or changes an object.
-    pub(super) fn apply(&mut self, resource: Resource, object: Object) {
+    /// Adds or changes an object. Returns whether a relevant field has changed.
+    pub(super) fn apply(&mut self, resource: Resource, object: Object) -> bool {
+        let (name, mut is_new) = (name_of(resource, &object.id.namespace, &object.id.name), false);
         if let Some(held) = self.objects_mut(resource) {
             let (id, uid, value) = (object.id, object.uid, relevant_fields(&object.value));
-            if held.get(&id).is_none_or(|known| known.uid != uid || known.value != value) {
+            is_new = held.get(&id).is_none_or(|known| known.uid != uid || known.value != value);
+            if is_new {
                 let parsed = parse_object(resource, &id, uid, value);
                 held.insert(id, parsed);
             }
-        } else if resource == Resource::Pods {
-            self.pods.extend(KnownPod::parse(&object).map(|pod| (PodKey::of(&object), pod)));
+        } else if resource == Resource::Pods
+            && let Some(pod) = KnownPod::parse(&object)
+        {
+            is_new = self.pods.insert(PodKey::of(&object), pod.clone()) != Some(pod);
         }
+        self.replaced.extend(is_new.then_some(name));
+        is_new
     }
 
     /// Deletes an object. A Pod remains in the cache until it is detached.
     pub(super) fn delete(&mut self, resource: Resource, id: &ObjectId) {
+        self.replaced.insert(name_of(resource, &id.namespace, &id.name));
         if let Some(held) = self.objects_mut(resource) {
             held.remove(id);
         }
@@ -228,7 +303,9 @@ impl Cache {
 
     /// Removes the deleted Pods that are no longer in use.
     pub(super) fn remove_unused_pods(&mut self, in_use: impl Fn(&PodKey, &KnownPod) -> bool) {
-        self.pods.retain(|key, pod| !pod.gone || in_use(key, pod));
+        let unused = self.pods.extract_if(.., |key, pod| pod.gone && !in_use(key, pod));
+        self.replaced
+            .extend(unused.map(|(key, _)| name_of(Resource::Pods, &key.namespace, &key.name)));
     }
 
     fn objects_mut(&mut self, resource: Resource) -> Option<&mut BTreeMap<ObjectId, ApiObject>> {

@@ -61,7 +61,7 @@ use origin::{StateOrigin, VerifiedOrigin};
 use policies::PolicyWarnings;
 use watches::{WatchState, Watches};
 
-/// The delay before changes are written to disk. Objects often change together, and each write contains all of them. If
+/// The delay before changes are written to disk. Objects often change together. If
 /// a crash loses changes, the API delivers them again.
 const SAVE_DELAY: Duration = Duration::from_secs(2);
 
@@ -84,6 +84,8 @@ pub struct ApiMode {
     publish_error: Option<String>,
     /// The time at which changes are written to disk, if there are any.
     save_at: Option<Time>,
+    /// The number of the last whole state on disk, and its origin if this run has written it.
+    saved: (u64, Option<VerifiedOrigin>),
     /// The time of day in seconds since the Unix epoch; 0 until it is first set.
     unix_time: u64,
     /// Whether policies or Pods have changed since the last [`ApiMode::take_changed`].
@@ -110,6 +112,7 @@ impl ApiMode {
             settings: node_settings.kubernetes.clone()?,
             node_settings: node_settings.clone(),
             node_peers,
+            saved: (saved.serial, None),
             cache: Cache::restored(saved),
             watches: Watches::new(now),
             nodes,
@@ -176,8 +179,7 @@ impl ApiMode {
                     changed.insert(resource);
                 }
                 Event::Applied(resource, object) => {
-                    self.cache.apply(resource, object);
-                    changed.insert(resource);
+                    changed.extend(self.cache.apply(resource, object).then_some(resource));
                 }
                 Event::Deleted(resource, id) => {
                     self.cache.delete(resource, &id);
@@ -242,11 +244,12 @@ impl ApiMode {
     pub(super) fn handle_timeout(&mut self, node: &mut Node, now: Time) {
         self.check_deleted_nodes(node, now);
         self.publish_policy_warnings(node, now);
-        if self.save_at.is_some_and(|at| at <= now)
-            && let Some(bytes) = self.unsaved_state()
-        {
-            let what = DiskWrite::Snapshot(bytes);
-            self.outputs.push_back(Output::Save { kind: Kind::Kubernetes, token: 0, what });
+        if self.save_at.is_some_and(|at| at <= now) {
+            let is_whole = !self.cache.has_few_changes()
+                || self.saved.1.as_ref() != Some(&self.origin.verified);
+            let kind = if is_whole { Kind::Kubernetes } else { Kind::KubernetesChanges };
+            let what = DiskWrite::Snapshot(self.save(is_whole));
+            self.outputs.push_back(Output::Save { kind, token: 0, what });
         }
     }
 
@@ -254,13 +257,24 @@ impl ApiMode {
         self.save_at.get_or_insert(now + SAVE_DELAY);
     }
 
-    /// Returns the state of the API if it is not on disk yet.
+    /// Returns the whole state of the API, unless one file has it already. Earlier releases read only that.
     pub fn unsaved_state(&mut self) -> Option<Vec<u8>> {
-        self.save_at.take()?;
-        let mut saved = self.cache.saved();
+        (self.save_at.is_some() || !self.cache.replaced.is_empty()).then(|| self.save(true))
+    }
+
+    fn save(&mut self, is_whole: bool) -> Vec<u8> {
+        self.save_at = None;
+        if is_whole {
+            self.saved = (
+                self.saved.0.max(self.unix_time).wrapping_add(1),
+                Some(self.origin.verified.clone()),
+            );
+        }
+        let mut saved = self.cache.saved(is_whole);
+        saved.serial = self.saved.0;
         saved.peers = self.node_peers.saved();
         self.nodes.save(&mut saved);
         saved.home = self.origin.verified.clone();
-        Some(to_json(&saved))
+        to_json(&saved)
     }
 }

@@ -8,6 +8,7 @@
 //! | the same files | policies, namespaces and Pods that other nodes published | with a delay; one changed record costs one append |
 //! | `targets` | the targets, as JSON | before the reply to `connect` |
 //! | `kubernetes` | namespaces, policies and this node's Pods from the Kubernetes API, and the peers that its Nodes name, as JSON | with a delay |
+//! | `kubernetes-changes` | what has changed since `kubernetes` was written, as JSON | in its place, while that is little |
 //! | `membership` | the accepted authorities and the node's certificates, as JSON | when they change |
 //! | `permits` | the permits with which the node may admit others, as JSON | before a new node gets its certificate |
 //! | `admissions` | the nodes that it has admitted with reusable tokens, as JSON | the same |

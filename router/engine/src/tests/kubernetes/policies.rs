@@ -147,3 +147,34 @@ fn object_changes_are_refused_in_api_mode() {
     );
     assert!(deleted.reply().unwrap_err().message.ends_with("use `kubectl delete`"));
 }
+
+#[test]
+fn writes_follow_the_change_and_a_restart_has_it() {
+    let numbered = |n: u32| policy(&format!("p{n}"), json!({ "podSelector": {} }));
+    let (mut engine, mut disk, _) = start((0..200).map(numbered).collect());
+    let web = |phase| Event::Applied(Resource::Pods, pod("web", 1, json!({ "app": "a" }), phase));
+    handle(&mut engine, web("Pending"), at(1));
+    pass(&mut engine, &mut disk, at(10));
+    let whole = disk[&Kind::Kubernetes].clone();
+    handle(&mut engine, web("Running"), at(11));
+    pass(&mut engine, &mut disk, at(20));
+    assert!(!disk.contains_key(&Kind::KubernetesChanges));
+
+    handle(&mut engine, Event::Applied(Resource::NetworkPolicies, numbered(200)), at(21));
+    handle(&mut engine, Event::Deleted(Resource::NetworkPolicies, numbered(0).id), at(21));
+    pass(&mut engine, &mut disk, at(30));
+    assert!(
+        disk[&Kind::Kubernetes] == whole && disk[&Kind::KubernetesChanges].snapshot.len() < 1000
+    );
+    let after_restart = |disk: &BTreeMap<Kind, Saved>| {
+        let collected = collect(&mut founder_in_api_mode(restored(disk)), &mut disk.clone(), at(0));
+        ["p0", "p1", "p200"].map(|name| collected.policies().contains(&name))
+    };
+    assert_eq!(after_restart(&disk), [false, true, true]);
+
+    // The changes do not apply to a later whole state.
+    handle(&mut engine, Event::Applied(Resource::NetworkPolicies, numbered(0)), at(31));
+    disk.get_mut(&Kind::Kubernetes).unwrap().snapshot =
+        engine.kubernetes.as_mut().unwrap().unsaved_state().unwrap();
+    assert_eq!(after_restart(&disk), [true; 3]);
+}
