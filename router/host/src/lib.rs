@@ -81,6 +81,7 @@ pub use desired::{DesiredHost, HostRequest};
 pub use firewall::input::closed_chains;
 pub use firewall::passage::TestPort;
 pub use kernel_paths::{KernelSettings, has_kernel_ports, is_kernel_port};
+pub use neighbour_table::neighbour_limit;
 pub use network::{NetworkWatch, watch_network};
 pub use reconciler::Reconciler;
 pub use routes::{overlapping_route, underlay_mtu};

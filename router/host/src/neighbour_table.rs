@@ -1,4 +1,4 @@
-//! Notices that the kernel's table of neighbours overflows. It then drops packets to every address that has no entry.
+//! Notices that the kernel's table of neighbours fills up or overflows. It then drops packets to every address that has no entry.
 
 use std::time::{Duration, Instant};
 
@@ -26,6 +26,7 @@ struct Reading {
     /// The number of entries that the kernel has refused.
     overflows: u64,
     limit: u32,
+    entries: u32,
 }
 
 /// The history of one family's table.
@@ -53,12 +54,24 @@ impl NeighbourTable {
             }
         }
         let warning = |(table, (_, family, name)): (&Table, _)| {
-            let limit = u64::from(table.overflowed.and(table.last)?.limit);
-            let cause = format!(
-                "the kernel's table of neighbours is full at {limit} entries \
-                 (net.{family}.neigh.default.gc_thresh3), so packets to further addresses are dropped"
+            let Reading { limit, entries, .. } = table.last?;
+            let setting = format!("net.{family}.neigh.default.gc_thresh3");
+            let cause = if table.overflowed.is_some() {
+                format!(
+                    "the kernel's table of neighbours is full at {limit} entries ({setting}), so packets to further addresses are dropped"
+                )
+            } else if (limit - limit / 4..=limit).contains(&entries) {
+                // Permanent entries do not count for the limit, so there can be more.
+                format!(
+                    "the kernel's table of neighbours has used three quarters of its {limit} entries ({setting}), and each Pod needs one for each partner"
+                )
+            } else {
+                return None;
+            };
+            let raise = format!(
+                "ip ntable change name {name} thresh3 {}",
+                (u64::from(limit) * 4).max(4096)
             );
-            let raise = format!("ip ntable change name {name} thresh3 {}", (limit * 4).max(4096));
             Some(Code::NeighboursFull.with(Diagnosis::new(cause).run(raise)))
         };
         self.tables.iter().zip(FAMILIES).filter_map(warning).collect()
@@ -75,6 +88,11 @@ impl Table {
     }
 }
 
+/// Returns the number of IPv4 neighbours that the host and all its Pods can have together.
+pub fn neighbour_limit() -> Option<u32> {
+    read(AddressFamily::Inet).map(|reading| reading.limit)
+}
+
 /// Reads the counters of a table. They are in the first message of its listing; the others are about interfaces.
 fn read(family: AddressFamily) -> Option<Reading> {
     let mut request = NeighbourTableMessage::default();
@@ -87,15 +105,16 @@ fn read(family: AddressFamily) -> Option<Reading> {
     let NetlinkPayload::InnerMessage(Message::NewNeighbourTable(table)) = first else {
         return None;
     };
-    let (mut overflows, mut limit) = (None, None);
+    let (mut overflows, mut limit, mut entries) = (None, None, 0);
     for attribute in table.attributes {
         match attribute {
             NeighbourTableAttribute::Stats(stats) => overflows = Some(stats.table_fulls),
             NeighbourTableAttribute::Threshold3(value) => limit = Some(value),
+            NeighbourTableAttribute::Config(config) => entries = config.entries,
             _ => {}
         }
     }
-    Some(Reading { overflows: overflows?, limit: limit? })
+    Some(Reading { overflows: overflows?, limit: limit?, entries })
 }
 
 #[cfg(test)]
@@ -119,7 +138,10 @@ mod tests {
             (72, 10, 4096),
         ];
         let warns = readings.map(|(second, overflows, limit)| {
-            table.update(Reading { overflows, limit }, start + Duration::from_secs(second));
+            table.update(
+                Reading { overflows, limit, entries: 0 },
+                start + Duration::from_secs(second),
+            );
             table.overflowed.is_some()
         });
         assert_eq!(warns, [false, true, true, false, true, false]);

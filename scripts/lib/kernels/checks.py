@@ -379,12 +379,53 @@ def neighbours(hosts):
             for number in range(1, 200):
                 with contextlib.suppress(OSError):
                     sender.sendto(b"", socket.MSG_DONTWAIT, (f"10.33.0.{number}", PORT))
-        return problems()
+        return bool(problems())
 
     run("ip", *"ntable change name arp_cache thresh2 32 thresh3 32".split())
     wait_until(PATIENCE, "the status does not notice the full table", overflows)
     run("sh", "-c", problems()[0]["fixes"][0]["command"])
     wait_until(PATIENCE, "the advice does not end the problem", lambda: not problems())
+
+
+def many_partners(hosts):
+    """40 Pods each talk with 30 others, which needs more neighbours than the kernel allows by default."""
+    servers, clients = [(2, f"s{number}") for number in range(30)], [(1, f"c{number}") for number in range(40)]
+    for pod in servers + clients:
+        hosts("pod", *pod)
+    addresses = [hosts.addresses(server)[0] for server in servers]
+    with contextlib.ExitStack() as stack:
+
+        def bound(pod):
+            with inside(hosts.namespace(*pod)):
+                end = stack.enter_context(socket.socket(type=socket.SOCK_DGRAM))
+            end.bind(("", PORT))
+            end.settimeout(PATIENCE)
+            return end
+
+        def talk(senders):
+            for sender in senders:
+                for address in addresses:
+                    sender.sendto(b"x", (address, PORT))
+                for receiver in receivers:
+                    receiver.recv(1)
+
+        def warns():
+            # The hosts share the kernel, so the servers' entries count too.
+            for sender in senders:
+                if int(Path("/proc/net/stat/arp_cache").read_text().splitlines()[1].split()[0], 16) < 850:
+                    talk([sender])
+            found.extend(problem for problem in hosts.status(1)["problems"] if "three quarters" in str(problem))
+            return bool(found)
+
+        receivers, senders = list(map(bound, servers)), list(map(bound, clients))
+        if (limit := run("cat", "/proc/sys/net/ipv4/neigh/default/gc_thresh3").strip()) != "1024":
+            raise Failed(f"the limit is {limit}, and not the default")
+        found = []
+        wait_until(PATIENCE, "the status does not warn before packets are lost", warns)
+        run("sh", "-c", found[0]["fixes"][0]["command"])
+        talk(senders)
+    for pod in servers + clients:
+        hosts("unpod", *pod)
 
 
 def stop(hosts):
@@ -419,6 +460,7 @@ CHECKS = {
     "TCP streams arrive unchanged": stream,
     "UDP datagrams arrive, also multicast": datagrams,
     "`weft trace` and `weft status` name a rule of other software": traces,
+    "With the default limit, `weft status` warns before 40 Pods lack neighbours": many_partners,
     "A full table of neighbours is noticed, and the advice helps": neighbours,
     "A NetworkPolicy denies and allows connections": policies,
     "A ClusterNetworkPolicy keeps a Pod from its host": tiers,

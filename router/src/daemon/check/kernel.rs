@@ -45,7 +45,14 @@ pub(super) fn check(host: &HostSettings) -> Vec<Check> {
 /// Creates in the current network namespace what the daemon creates at its start.
 fn try_in(host: &HostSettings) -> Vec<Check> {
     let devices = match try_devices(&host.bridge) {
-        Ok(()) => Check::ok(KERNEL, "can create bridges and TAP devices"),
+        Ok(()) => {
+            let limit = weft_host::neighbour_limit()
+                .map(|it| format!("; all Pods together can have {it} partners (gc_thresh3)"));
+            Check::ok(
+                KERNEL,
+                format!("can create bridges and TAP devices{}", limit.unwrap_or_default()),
+            )
+        }
         Err(error) => Check::fail(KERNEL, error),
     };
     let rules = match examine::try_tables(&host.bridge, &host.ranges) {
