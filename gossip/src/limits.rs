@@ -204,6 +204,15 @@ pub(crate) const MESSAGE_INTERVAL: Duration = Duration::from_millis(25);
 pub(crate) const MESSAGE_BURST: Duration = Duration::from_secs(3);
 pub(crate) const BATCH_DELAY: Duration = Duration::from_millis(150);
 
+/// The average time between new records about nodes themselves, and the length of a burst above that rate, from which a large
+/// mesh is *crowded*. One node that joins or fails stays below it.
+pub(crate) const CROWD_INTERVAL: Duration = Duration::from_millis(200);
+pub(crate) const CROWD_BURST: Duration = Duration::from_secs(12);
+
+/// The delays before such records are then pushed and announced. Policies and Pods do not wait.
+pub(crate) const CROWD_BATCH_DELAY: Duration = Duration::from_millis(700);
+pub(crate) const CROWD_ANNOUNCE_DELAY: Duration = Duration::from_secs(4);
+
 /// The delay before a node chooses its parent again after links have changed.
 pub(crate) const PARENT_DELAY: Duration = Duration::from_millis(100);
 

@@ -26,7 +26,7 @@ impl Node {
         self.settle_retained(now);
         self.release_outcomes();
         self.release_writes();
-        self.spread.settle(now);
+        self.spread.settle(self.decoded.nodes.len(), now);
         let generation = self.ipam.routes_generation();
         if generation != self.routes_generation {
             self.routes_generation = generation;

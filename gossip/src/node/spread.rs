@@ -10,13 +10,14 @@ use weft_crypto::PeerName;
 
 use super::{Node, fetch::busy_delay};
 use crate::{
-    LinkState, MessageError, Time,
+    FULL_MESH, LinkState, MessageError, Time,
     limits::{
-        ANNOUNCE_DELAY, BATCH_DELAY, MAX_BUSY_DELAY, MAX_DIGEST_ENTRIES, MESSAGE_BUDGET,
-        MESSAGE_BURST, MESSAGE_INTERVAL, PARENT_DELAY,
+        ANNOUNCE_DELAY, BATCH_DELAY, CROWD_ANNOUNCE_DELAY, CROWD_BATCH_DELAY, CROWD_BURST,
+        CROWD_INTERVAL, MAX_BUSY_DELAY, MAX_DIGEST_ENTRIES, MESSAGE_BUDGET, MESSAGE_BURST,
+        MESSAGE_INTERVAL, PARENT_DELAY,
     },
     message::{Message, Run},
-    record::Record,
+    record::{Kind, Record},
 };
 
 /// The new records, and this node's place in the tree.
@@ -31,6 +32,8 @@ pub(super) struct Spread {
     paused_until: Time,
     /// The time at which all messages so far would have been sent at the average rate.
     busy_until: Time,
+    /// The time at which all new records about nodes themselves would have arrived at the rate of a calm mesh.
+    calm_at: Time,
     /// The time until which new records are collected.
     push_at: Option<Time>,
     pub(super) parent: Option<PeerName>,
@@ -38,9 +41,16 @@ pub(super) struct Spread {
     parent_at: Option<Time>,
 }
 
+/// Returns whether a record is one of those that each node writes at its start.
+fn is_about_node(record: &Record) -> bool {
+    let kind = record.key().kind;
+    !kind.is_numbered() && ![Kind::STATEMENT, Kind::NETWORKS, Kind::REACH].contains(&kind)
+}
+
 impl Spread {
     /// Adds a new record to push, and the neighbour that sent it.
     pub(super) fn add(&mut self, record: Arc<Record>, source: Option<PeerName>) {
+        self.calm_at += CROWD_INTERVAL * u32::from(is_about_node(&record));
         self.unsent.push((record, source));
     }
 
@@ -63,15 +73,29 @@ impl Spread {
     }
 
     /// Schedules the push and the announcement of new records.
-    pub(super) fn settle(&mut self, now: Time) {
+    pub(super) fn settle(&mut self, members: usize, now: Time) {
         self.busy_until = self.busy_until.clamp(now, now + MESSAGE_BURST + MAX_BUSY_DELAY);
+        self.calm_at = self.calm_at.clamp(now, now + 2 * CROWD_BURST);
         let excess = self.busy_until.since(now + MESSAGE_BURST);
-        if !self.unsent.is_empty() && !excess.is_zero() {
-            self.push_at.get_or_insert(now + BATCH_DELAY);
+        let (push, announce) = match self.is_crowded(members, now)
+            && self.unsent.iter().all(|(it, _)| is_about_node(it))
+        {
+            true => (CROWD_BATCH_DELAY, CROWD_ANNOUNCE_DELAY),
+            false => (BATCH_DELAY * u32::from(!excess.is_zero()), ANNOUNCE_DELAY + excess),
+        };
+        let hasten =
+            |due: &mut Option<Time>, at: Time| *due = Some(due.map_or(at, |due| due.min(at)));
+        if !self.unsent.is_empty() && (!push.is_zero() || self.push_at.is_some()) {
+            hasten(&mut self.push_at, now + push);
         }
         if !self.unsent.is_empty() || !self.unannounced.is_empty() {
-            self.announce_at.get_or_insert(self.paused_until.max(now + ANNOUNCE_DELAY + excess));
+            hasten(&mut self.announce_at, self.paused_until.max(now + announce));
         }
+    }
+
+    /// Returns whether many nodes of a large mesh are starting, or changing their links.
+    pub(super) fn is_crowded(&self, members: usize, now: Time) -> bool {
+        members > FULL_MESH && self.calm_at > now + CROWD_BURST
     }
 
     /// Returns the time at which [`Node::spread_timeout`] is due.
