@@ -287,6 +287,7 @@ impl Node {
         latest.retain(|_, record| record.origin() != self.name && is_cached(record));
         // The nodes whose records this node has dropped since it wrote them, or must drop now.
         let mut refused: BTreeMap<PeerName, NotMember> = BTreeMap::new();
+        self.ipam.begin_batch();
         // The record of a node's certificates comes first, because records are sorted by kind.
         for ((origin, key), record) in latest {
             match self.check_origin(&record) {
@@ -307,6 +308,7 @@ impl Node {
                 Ok(_) | Err(_) => {}
             }
         }
+        self.ipam.end_batch(now);
         for origin in refused.into_keys() {
             if !self.rights.may_write_objects(origin) {
                 self.retain_objects_of(origin, now);

@@ -124,8 +124,8 @@ pub(super) fn restore(
     let mut records: BTreeMap<(PeerName, Key), Record> = BTreeMap::new();
     for signed in snapshot.records {
         let record = Record::decode(signed)?;
-        if record.key().kind != Kind::TRANSFER {
-            // There may be many transfers. They were verified before they were written.
+        if !record.key().kind.is_permanent() {
+            // There may be many of the others. They were verified before they were written.
             record.verify()?;
         }
         if record.origin() != name && !record.key().kind.is_permanent() {

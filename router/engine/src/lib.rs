@@ -207,6 +207,8 @@ impl Engine {
         let is_new =
             restored.gossip.is_none() || restored.targets.as_ref().is_some_and(|it| it.is_new);
         let host = restored.host.as_ref();
+        let snapshots = restored.gossip.iter().chain([&restored.peer_records]);
+        let checkpoint = snapshots.map(|saved| saved.snapshot.len() as u64).sum();
         let mut engine = Self {
             membership: Membership::default(),
             copies: Copies::new(restored.moved, now),
@@ -227,7 +229,7 @@ impl Engine {
                 restored.gossip.is_some() && node.knows_ring(),
                 now,
             ),
-            saving: Saving::new(restored.journal_bytes),
+            saving: Saving::new(restored.journal_bytes, checkpoint),
             traffic: Traffic::default(),
             drops: SteadyDrops::default(),
             health: Health::default(),

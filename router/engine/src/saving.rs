@@ -35,8 +35,8 @@ pub(super) struct Saving {
 }
 
 impl Saving {
-    pub(super) fn new(journal: u64) -> Self {
-        Self { journal, ..Self::default() }
+    pub(super) fn new(journal: u64, checkpoint: u64) -> Self {
+        Self { journal, checkpoint, ..Self::default() }
     }
 
     /// Records a requested write, which makes the journal longer.

@@ -98,6 +98,7 @@ async fn start_parts(
 
     let secret = secrets.iter().flat_map(Secrets::iter).last();
     format0::migrate(&store, secret.map(MeshSecret::authority).as_ref())?;
+    info!("reading the saved state");
     let (journal, mut recovered) = store.recover()?;
     let saved_ranges = || recovered.saved.get(&Kind::Gossip)?.ranges(identity.name());
     pod::choose_ranges(&mut config, saved_ranges).await?;
