@@ -9,6 +9,7 @@ mod conditions;
 mod ephemeral;
 mod failover;
 mod figures;
+mod fleets;
 mod health;
 mod histories;
 mod lans;
