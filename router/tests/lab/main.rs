@@ -61,6 +61,7 @@ mod faults;
 mod firewall;
 mod flood;
 mod garbage;
+mod growth;
 mod harness;
 mod health;
 mod histories;

@@ -17,6 +17,7 @@ use std::io;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use tracing::debug;
 use weft_policy::Protocol;
 use weft_policy::nft::{ENDING, Payload, Port};
 
@@ -235,6 +236,10 @@ impl Conntrack {
     /// As for [`Self::delete`].
     pub(crate) fn forget(&mut self, addresses: &BTreeSet<IpAddr>) -> io::Result<()> {
         let addresses = &self.index.used(addresses);
+        if addresses.is_empty() {
+            return Ok(());
+        }
+        debug!(?addresses, "walking through the tracked flows");
         let of = |address: &IpAddr| about(DELETE, ACK, *address, &[End::Source, End::Destination]);
         let mut requests = addresses.iter().flat_map(of);
         // Older kernels take the request for one about a single flow, and refuse it because the protocol
@@ -271,6 +276,7 @@ impl Conntrack {
         if at.is_some_and(BTreeSet::is_empty) {
             return Ok(0);
         }
+        debug!(?at, "walking through the tracked flows");
         let is_sparse = Usage::read().is_some_and(|usage| !usage.reaches(SPARSE));
         let is_selected = |flow: &Flow| {
             at.is_none_or(|at| at.contains(&flow.source) || at.contains(&flow.destination))

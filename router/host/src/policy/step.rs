@@ -99,6 +99,7 @@ impl Rules<'_> {
             ruleset.apply(&change, new);
             (change, tightening)
         } else {
+            tracing::debug!("compiling the whole cluster");
             let old = std::mem::replace(
                 &mut ruleset,
                 self.ruleset(selections, &state.cluster, &state, &transit),
