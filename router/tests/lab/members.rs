@@ -193,3 +193,47 @@ fn revoked_node_is_expelled_and_cannot_return() {
     let log = lab.weft(1, &["log"]);
     assert!(log.stdout.contains("is no longer a member"), "{}", log.stdout);
 }
+
+#[test]
+fn reusable_token_works_without_its_creator_within_its_limit_until_it_is_cancelled() {
+    let mesh = Locked::new("reusable", 5);
+    let lab = &mesh.lab;
+    let refused = |token: &str, why: &str| {
+        let outcome = lab.run(5, &["--join", token]);
+        Promise::Isolation.check(|| {
+            assert!(outcome.code == 1 && outcome.stderr.contains(why), "{}", outcome.stderr)
+        });
+    };
+    lab.weft_ok(1, &["wait"], "");
+    let token = mesh.token_on(1, &["--reusable", "--max-nodes", "2", "--namespaces", "shop"]);
+    lab.weft_ok(1, &["wait"], "");
+    lab.ok(["kill", "1", "-9"]);
+    for host in [3, 4] {
+        lab.launch(host, &["--join", &token]);
+        lab.ok(["ready", &host.to_string()]);
+    }
+    refused(&token, "limit of 2 hosts");
+    let joined = || {
+        let members = lab.json(2, &["member", "list", "--json"]).expect("it answers");
+        let members = members.as_array().expect("a list").iter();
+        members.filter(|it| it["token"].is_string() && it["namespaces"][0] == "shop").count()
+    };
+    assert_eq!(joined(), 2);
+    assert!(!lab.weft(2, &["status"]).stdout.contains("compromised"));
+
+    assert_eq!(lab.weft(2, &["token", "cancel", &token]).code, 2);
+    mesh.signed_on(2, &["token", "cancel", &token], "");
+    refused(&token, "cancelled");
+    assert_eq!(joined(), 2);
+    mesh.signed_on(2, &["member", "revoke", "--token", &token], "");
+    Promise::Isolation.check(|| assert_eq!(joined(), 0));
+}
+
+#[test]
+fn first_token_of_a_mesh_has_limited_rights() {
+    let lab = Lab::up("firsttoken", 1);
+    lab.launch(1, &[]);
+    lab.weft_ok(1, &["token", "new", "--address", "h1"], "");
+    let tokens = lab.json(1, &["token", "list", "--json"]).expect("it answers");
+    assert_eq!(tokens[0]["namespaces"][0], "default");
+}
