@@ -27,11 +27,18 @@ const README: &str = "README.md";
 /// continue from there.
 const FIRST_STEPS: &str = "docs/first-steps.md";
 
-/// The pages whose machines have Docker and Podman.
-const WITH_CONTAINERS: [&str; 5] =
-    [COMPOSE, "docs/docker.md", "docs/podman.md", "docs/howto/rules-for-the-whole-mesh.md", NOMAD];
+/// The pages whose machines have Docker, Podman and Ansible.
+const WITH_CONTAINERS: [&str; 6] = [
+    MANY_HOSTS,
+    COMPOSE,
+    "docs/docker.md",
+    "docs/podman.md",
+    "docs/howto/rules-for-the-whole-mesh.md",
+    NOMAD,
+];
 
 const COMPOSE: &str = "docs/compose.md";
+const MANY_HOSTS: &str = "docs/howto/set-up-many-hosts.md";
 
 /// The page that needs a program from outside of Debian.
 const NOMAD: &str = "docs/nomad.md";
@@ -75,6 +82,7 @@ pages! {
     remove_a_node: "docs/howto/remove-a-node.md",
     rules_for_the_whole_mesh: "docs/howto/rules-for-the-whole-mesh.md",
     scripts: "docs/howto/scripts.md",
+    set_up_many_hosts: "docs/howto/set-up-many-hosts.md",
     slow_or_metered_uplinks: "docs/howto/slow-or-metered-uplinks.md",
     trust_a_network: "docs/howto/trust-a-network.md",
 }
@@ -128,6 +136,7 @@ fn follow(pages: &[&str]) -> Result<(), String> {
     let before = match page {
         "docs/install.md" => Vec::new(),
         COMPOSE => all_blocks(README),
+        MANY_HOSTS => blocks(README),
         _ if has_containers => blocks(README).into_iter().chain(all_blocks(FIRST_STEPS)).collect(),
         _ => quick_start(),
     };
