@@ -213,6 +213,9 @@ pub(crate) const CROWD_BURST: Duration = Duration::from_secs(12);
 pub(crate) const CROWD_BATCH_DELAY: Duration = Duration::from_millis(700);
 pub(crate) const CROWD_ANNOUNCE_DELAY: Duration = Duration::from_secs(4);
 
+/// The least delay before a new link is then published, except the first one.
+pub(crate) const CROWD_LINK_DELAY: Duration = Duration::from_secs(8);
+
 /// The delay before a node chooses its parent again after links have changed.
 pub(crate) const PARENT_DELAY: Duration = Duration::from_millis(100);
 

@@ -11,9 +11,9 @@ use super::Node;
 use crate::{
     MessageError, Time,
     limits::{
-        FEW_MEMBERS, MAX_BUSY_DELAY, MAX_DIGEST_ENTRIES, MAX_OFFER_TIME, MAX_OFFERS,
-        MAX_ORIGIN_BYTES, MAX_ORIGINS, MAX_REPLY_MESSAGES, MESSAGE_BUDGET, ORIGIN_DELAY, REPLIES,
-        REPLY_TIME, REQUEST_DELAY,
+        CROWD_BATCH_DELAY, FEW_MEMBERS, MAX_BUSY_DELAY, MAX_DIGEST_ENTRIES, MAX_OFFER_TIME,
+        MAX_OFFERS, MAX_ORIGIN_BYTES, MAX_ORIGINS, MAX_REPLY_MESSAGES, MESSAGE_BUDGET,
+        ORIGIN_DELAY, REPLIES, REPLY_TIME, REQUEST_DELAY,
     },
     message::{Delta, DigestEntry, Message, Run, Version},
     record::{Key, Kind, Record},
@@ -148,7 +148,9 @@ impl Node {
         let first = entries.extract_if(.., comes_first).collect();
         self.request(Offers { from, since: now, entries: first }, now);
         let is_urgent = is_digest && self.decoded.nodes.len() <= FEW_MEMBERS;
-        let due = now + REQUEST_DELAY + busy_delay(entries.len());
+        let due = now
+            + if self.is_crowded(now) { 2 * CROWD_BATCH_DELAY } else { REQUEST_DELAY }
+            + busy_delay(entries.len());
         let offers = Offers { from, since: now, entries };
         if is_urgent { self.request(offers, now) } else { self.fetches.add(offers, due) }
     }
@@ -381,6 +383,9 @@ impl Node {
                     self.spread.add(record, Some(from));
                 } else {
                     self.spread.announce(origin, vec![from, origin]);
+                    if self.is_caught_up() {
+                        self.spread.note_fetched(&record, now);
+                    }
                 }
             }
         }

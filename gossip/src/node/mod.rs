@@ -82,7 +82,7 @@ use self::{
 use crate::{
     Config, Event, MessageError, Persist, RecordPool, RestoreError, Saved, Stats, Time, Transmit,
     ipam::{AllocateError, Ipam, IpamConfig, Request, RequestId},
-    limits::{LOST_LINK_DELAY, PENDING_LINK_DELAY, RTT_DELAY},
+    limits::{CROWD_LINK_DELAY, LOST_LINK_DELAY, PENDING_LINK_DELAY, RTT_DELAY},
     membership::{LinkState, canonical},
     message::Message,
     store::Store,
@@ -554,6 +554,7 @@ impl Node {
 
     fn publish_links_after(&mut self, delay: Duration, now: Time) {
         self.topology.set_links(self.name, self.own_links().into());
-        self.links.schedule(now + delay);
+        let can_wait = delay > LOST_LINK_DELAY && self.is_crowded(now);
+        self.links.schedule(now + if can_wait { delay.max(CROWD_LINK_DELAY) } else { delay });
     }
 }

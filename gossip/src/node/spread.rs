@@ -54,6 +54,16 @@ impl Spread {
         self.unsent.push((record, source));
     }
 
+    /// Handles a new record that was requested, and that will only be announced.
+    pub(super) fn note_fetched(&mut self, record: &Record, now: Time) {
+        if is_about_node(record) {
+            self.calm_at += CROWD_INTERVAL;
+        } else if self.calm_at > now + CROWD_BURST {
+            let soon = self.paused_until.max(now + ANNOUNCE_DELAY);
+            self.announce_at = Some(self.announce_at.map_or(soon, |due| due.min(soon)));
+        }
+    }
+
     /// Adds an origin to announce, and the neighbours that have its new record.
     pub(super) fn announce(&mut self, origin: PeerName, known: Vec<PeerName>) {
         let entry = self.unannounced.entry(origin);
@@ -93,8 +103,7 @@ impl Spread {
         }
     }
 
-    /// Returns whether many nodes of a large mesh are starting, or changing their links.
-    pub(super) fn is_crowded(&self, members: usize, now: Time) -> bool {
+    fn is_crowded(&self, members: usize, now: Time) -> bool {
         members > FULL_MESH && self.calm_at > now + CROWD_BURST
     }
 
@@ -105,6 +114,11 @@ impl Spread {
 }
 
 impl Node {
+    /// Returns whether many nodes of a large mesh are starting, or changing their links.
+    pub fn is_crowded(&self, now: Time) -> bool {
+        self.spread.is_crowded(self.decoded.nodes.len(), now)
+    }
+
     /// Sends the new records on the links of the tree.
     pub(super) fn push_new_records(&mut self) {
         if self.spread.push_at.is_some() {

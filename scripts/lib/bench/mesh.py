@@ -70,7 +70,7 @@ def measure(nodes):
         time.sleep(SECONDS)
         idle, traffic = processor_time(lab) - before, sum(sent(lab, host) for host in hosts) - bytes_before
         per_node = nodes * (time.monotonic() - since)
-        return start, used / nodes, 100 * idle / per_node, traffic / per_node, sum(memory(lab, host) for host in hosts) / nodes
+        return start, used / nodes, before / nodes, 100 * idle / per_node, traffic / per_node, sum(memory(lab, host) for host in hosts) / nodes
 
 
 def bench(given, folder):
@@ -81,8 +81,8 @@ def bench(given, folder):
         "mesh", "Many daemons on one machine", "All daemons start at the same moment, each in a network namespace of its own, and share the processors. "
         "They know the addresses of two nodes. They are one mesh when each sees all others, and has addresses for Pods.", busy,
     )
-    start = [Measure("one mesh", "s"), Measure("processor time of a daemon until then", "s", 2)]
-    report.table("The start", ["daemons"], start, [([str(nodes)], row[:2]) for nodes, row in results])
+    start = [Measure("one mesh", "s"), Measure("processor time of a daemon until then", "s", 2), Measure(f"the same {SETTLING} s later, with all its neighbours", "s", 2)]
+    report.table("The start", ["daemons"], start, [([str(nodes)], row[:3]) for nodes, row in results])
     idle = [Measure("processor time", "% of a core", 2), Measure("sent per second, with all headers", "B"), Measure("memory", "B")]
-    report.table("An idle daemon", ["daemons"], idle, [([str(nodes)], row[2:]) for nodes, row in results], f"The mean of all daemons over {SECONDS} s.")
+    report.table("An idle daemon", ["daemons"], idle, [([str(nodes)], row[3:]) for nodes, row in results], f"The mean of all daemons over {SECONDS} s.")
     return report

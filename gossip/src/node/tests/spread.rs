@@ -39,7 +39,8 @@ fn sparse_mesh() -> Mesh {
     for (node, step) in (0..40).flat_map(|node| [(node, 1), (node, 7)]) {
         mesh.connect(node, (node + step) % 40);
     }
-    mesh.pass(Duration::from_secs(10));
+    // Until then, the mesh is crowded.
+    mesh.pass(Duration::from_secs(30));
     mesh
 }
 
@@ -199,4 +200,21 @@ fn metered_node_ends_its_pause_for_a_gap_but_not_for_other_records() {
     assert!(!mesh.agree());
     mesh.pass(Duration::from_secs(10));
     assert!(mesh.agree());
+}
+
+#[test]
+fn crowded_mesh_collects_records_about_nodes_but_no_objects() {
+    let mut mesh = sparse_mesh();
+    for round in 0..3 {
+        let groups = Groups::Joined([[224, 0, 1, round].into()].into());
+        mesh.nodes.iter_mut().for_each(|node| node.set_groups(groups.clone(), mesh.now));
+        mesh.pass(Duration::ZERO);
+    }
+    mesh.pass(Duration::from_secs(6));
+    mesh.nodes[0].set_groups(Groups::All, mesh.now);
+    mesh.pass(REPAIR);
+    assert!(mesh.nodes[0].is_crowded(mesh.now) && !mesh.agree());
+    objects::write(&mut mesh.nodes[0], "a", Some("1"), mesh.now);
+    mesh.pass(REPAIR);
+    mesh.everyone("a", Some("1"));
 }

@@ -16,10 +16,14 @@ const MIN_STEP: usize = 4;
 /// The time without such a step after which the growth has ended, on a host that is not busy.
 const CALM_TIME: Duration = Duration::from_secs(4);
 
+/// The longest time after the last step for which the growth lasts because gossip is still crowded.
+const CROWDED_TIME: Duration = Duration::from_secs(30);
+
 #[derive(Debug, Default)]
 pub(super) struct Growth {
     /// The lowest number of reachable nodes since the last step.
     base: usize,
+    stepped: Time,
     until: Option<Time>,
 }
 
@@ -29,6 +33,7 @@ impl Growth {
         self.base = self.base.min(size);
         if size > SMALL && size - self.base >= MIN_STEP.max(self.base / 10) {
             (self.base, self.until) = (size, Some(now + CALM_TIME + slack));
+            self.stepped = now;
         }
     }
 
@@ -38,7 +43,13 @@ impl Growth {
     }
 
     /// Ends the growth if that is due. Returns whether it did.
-    pub(super) fn handle_timeout(&mut self, now: Time) -> bool {
+    pub(super) fn handle_timeout(&mut self, is_crowded: bool, now: Time) -> bool {
+        if is_crowded
+            && now < self.stepped + CROWDED_TIME
+            && self.until.is_some_and(|until| until <= now)
+        {
+            self.until = Some(now + CALM_TIME);
+        }
         self.until.take_if(|until| *until <= now).is_some()
     }
 }

@@ -267,7 +267,7 @@ impl Mesh {
     /// Chooses other neighbours if some could not be connected, and forgets sessions that came too late.
     pub(super) fn handle_neighbours_timeout(&mut self, now: Time) {
         let hood = &mut self.neighbourhood;
-        if hood.growth.handle_timeout(now) {
+        if hood.growth.handle_timeout(self.node.is_crowded(now), now) {
             hood.handle_reachable_changed();
         }
         if hood.lan.due.take_if(|due| *due <= now).is_some() {
