@@ -273,7 +273,12 @@ impl SimulatedHost {
         let disk = self.disk.as_ref().map(|disk| &disk.saved);
         // Each run of the daemon has its own clock.
         let begin = Time::START;
-        let node = Node::new(config, Arc::clone(&self.identity), seed, disk, begin)?;
+        let mut node = Node::new(config, Arc::clone(&self.identity), seed, disk, begin)?;
+        // A quarter of the nodes name a trustee.
+        node.set_ephemeral(
+            self.name().as_bytes()[31].is_multiple_of(4).then_some(weft_gossip::MIN_ABSENCE),
+            begin,
+        );
         let config = ConnectorConfig { name: self.name(), discovery: true };
         let mut connector = Connector::new(config, seed);
         connector.set_targets(self.targets.clone(), begin);
