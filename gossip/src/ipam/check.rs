@@ -48,7 +48,7 @@ impl Ipam {
         let mut hash = DefaultHasher::new();
         codec::encode(&self.snapshot()).hash(&mut hash);
         (&self.peers, &self.reachable).hash(&mut hash);
-        (&self.counts, &self.ledgers, self.trustee).hash(&mut hash);
+        (&self.counts, &self.ledgers, self.trustee, self.is_trustee_final).hash(&mut hash);
         for (name, request) in self.incoming.iter() {
             (name, codec::encode(request)).hash(&mut hash);
         }

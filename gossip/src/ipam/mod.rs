@@ -101,6 +101,8 @@ pub struct Ipam {
     departure: Option<Departure>,
     is_ephemeral: bool,
     trustee: Trustee,
+    /// Whether the trustee must stay although this node is in no ring yet.
+    is_trustee_final: bool,
     /// The ledgers of all nodes, this one included.
     ledgers: Ledgers,
     /// Whether the mesh allows [`limits::MAX_MOVES`] further transfers in each ledger.

@@ -57,6 +57,7 @@ impl Ipam {
             own_ring: OwnRing::restore(&saved),
             callers_until: None,
             is_ephemeral: false,
+            is_trustee_final: false,
             trustee: Default::default(),
             departure: saved.leaving.then(Departure::default),
             ledgers,

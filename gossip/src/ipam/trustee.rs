@@ -44,7 +44,7 @@ impl Ipam {
 
     /// Restores the trustee in the allocator record of an earlier run. Call this right after [`Ipam::new`].
     pub fn restore_trustee(&mut self, trustee: Trustee) {
-        self.trustee = trustee;
+        (self.trustee, self.is_trustee_final) = (trustee, trustee.0.is_some());
     }
 
     /// Returns the trustee of a node, unless that has left the ring or was removed completely.
@@ -60,9 +60,12 @@ impl Ipam {
 
     /// Names a trustee if this node needs one, before it asks `granter` for addresses (W1).
     pub(super) fn name_trustee(&mut self, granter: PeerName) {
-        if self.is_ephemeral && self.own_ring.is_none() && self.trustee.0.is_none() {
-            self.trustee = Trustee(self.trustee_of(granter).or(Some(granter)));
-            self.publish.record = true;
+        if self.is_ephemeral && self.own_ring.is_none() && !self.is_trustee_final {
+            let theirs = self.trustee_of(granter);
+            // A ward may answer this request at any later time, and relies on the name.
+            self.is_trustee_final = theirs.is_some();
+            let named = Trustee(theirs.or(Some(granter)));
+            self.publish.record |= std::mem::replace(&mut self.trustee, named) != named;
         }
     }
 

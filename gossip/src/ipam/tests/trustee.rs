@@ -65,3 +65,15 @@ fn ward_is_free_when_its_trustee_is_gone() {
     world.sync_among(&[1, 2, 3]);
     assert_eq!(world.got(1, id).len(), 1);
 }
+
+#[test]
+fn node_that_has_failed_before_it_answers_is_no_trustee() {
+    let mut world = World::founded(3, &["10.32.0.0/21"]);
+    world.hosts[2].ipam.set_ephemeral(true);
+    world.sync_among(&[0, 1]);
+    world.hosts[2].ipam.handle_reachable(&[name(0)].into(), world.now);
+    world.deliver(0, 2);
+    assert_eq!(world.hosts[2].ipam.trustee_of(name(2)), Some(name(0)));
+    world.sync_among(&[1, 2]);
+    assert_eq!(world.hosts[1].ipam.trustee_of(name(2)), Some(name(1)));
+}
