@@ -21,24 +21,25 @@ const TURNS: u32 = 6;
 /// The time for which changes of members are collected, and the interval between checks while any ephemeral node is absent.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The time between the losses of two nodes from which they have different causes.
+const SEPARATE: Duration = Duration::from_secs(10);
+
 /// The ephemeral nodes that are unreachable.
 #[derive(Debug, Default)]
 pub(super) struct Absent {
     /// The time since which the absence of each counts.
     since: BTreeMap<PeerName, Time>,
+    /// The time at which a check first missed each unreachable member, lasting ones too.
+    missed: BTreeMap<PeerName, Time>,
     /// Those that this node has failed to remove, with the reason.
     overdue: BTreeMap<PeerName, String>,
     pub(super) due: Option<Time>,
 }
 
-/// Returns the number of this node's turn, or `None` if it must not remove anybody. Lasting members decide if there are any,
+/// Returns the number of this node's turn, or `None` if it must not remove a node. Lasting members decide if there are any,
 /// because most of the ephemeral ones may end at once.
-fn turn(node: &Node, ephemeral: &BTreeSet<PeerName>) -> Option<u32> {
-    let (ipam, topology) = (node.ipam(), node.topology());
-    let members = node.members().into_iter().map(|it| it.name);
-    let members: Vec<_> = members
-        .filter(|it| node.is_member(*it) && !ipam.is_gone(*it) && !ipam.is_removed(*it))
-        .collect();
+fn turn(node: &Node, members: &[PeerName], ephemeral: &BTreeSet<PeerName>) -> Option<u32> {
+    let topology = node.topology();
     let has_lasting = members.iter().any(|it| !ephemeral.contains(it));
     let voters = || members.iter().filter(|it| !has_lasting || !ephemeral.contains(it));
     let reached = || voters().filter(|it| topology.is_reachable(**it));
@@ -51,7 +52,8 @@ fn turn(node: &Node, ephemeral: &BTreeSet<PeerName>) -> Option<u32> {
 impl Membership {
     /// Notes that a member may have become unreachable, or ephemeral.
     pub(crate) fn handle_members_changed(&mut self, node: &Node, now: Time) {
-        if self.absent.due.is_none() && node.ephemeral_peers().next().is_some() {
+        let has_any = !self.absent.missed.is_empty() || node.ephemeral_peers().next().is_some();
+        if self.absent.due.is_none() && has_any {
             self.absent.due = Some(now + CHECK_INTERVAL);
         }
     }
@@ -67,9 +69,25 @@ impl Membership {
             node.ephemeral_peers().filter(|(it, _)| !node.topology().is_reachable(*it)).collect();
         let due = (!absent.is_empty()).then_some(now + CHECK_INTERVAL);
         let before = std::mem::replace(&mut self.absent, Absent { due, ..Absent::default() });
-        let Some(turn) = due.and_then(|_| turn(node, &ephemeral)) else { return false };
-        let mut has_removed = false;
+        let is_present = |it: &PeerName| {
+            node.is_member(*it) && !node.ipam().is_gone(*it) && !node.ipam().is_removed(*it)
+        };
+        let members: Vec<_> =
+            node.members().into_iter().map(|it| it.name).filter(is_present).collect();
+        let missed = members.iter().filter(|it| !node.topology().is_reachable(**it));
+        self.absent.missed =
+            missed.map(|it| (*it, before.missed.get(it).copied().unwrap_or(now))).collect();
+        let (mut has_removed, mut turns) = (false, BTreeMap::new());
         for (peer, absence) in absent {
+            let lost = self.absent.missed.get(&peer).copied().unwrap_or(now);
+            let turn = turns.entry(lost).or_insert_with(|| {
+                // A member that was off while the node was still here has not been cut off together with it.
+                let counts = |it: &PeerName| {
+                    self.absent.missed.get(it).is_none_or(|at| lost.since(*at) < SEPARATE)
+                };
+                turn(node, &Vec::from_iter(members.iter().copied().filter(counts)), &ephemeral)
+            });
+            let Some(turn) = *turn else { continue };
             let since = before.since.get(&peer).copied().unwrap_or(now);
             self.absent.since.insert(peer, since);
             // The addresses return to the node from which they came, so no node ends up with all of them.

@@ -74,3 +74,12 @@ fn machine_that_replaces_a_hub_joins_its_mesh_although_it_starts_a_pod_at_once()
         );
     }
 }
+
+#[test]
+fn lasting_nodes_that_were_off_before_keep_no_ephemeral_one_from_its_removal() {
+    let mut mesh = scaled();
+    (1..3).for_each(|host| mesh.hosts[host].is_alive = false);
+    mesh.run(60);
+    mesh.hosts[3].is_alive = false;
+    mesh.await_that(2 * ABSENCE, |mesh| owners(mesh, 0) == [0, 1, 2, 4, 5, 6]);
+}
