@@ -173,7 +173,7 @@ impl Mesh {
         }
         let is_reused =
             |users: &[usize]| users.iter().filter(|user| links.contains_key(user)).count() > 1;
-        if self.tokens.iter().any(|token| is_reused(&token.users))
+        if self.tokens.iter().any(|token| !token.is_reusable && is_reused(&token.users))
             && !warnings.contains("one join token admitted")
         {
             return Err(format!("h{on} does not report a token that was used twice"));

@@ -19,8 +19,9 @@ pub(super) struct Token {
     key: OneTimeKey,
     /// The hosts that have a valid certificate for it.
     pub(super) users: Vec<usize>,
-    /// Whether an operator has revoked its sponsor, with the statements that end its power.
+    /// Whether an operator has cancelled it, or revoked its sponsor with the statements that end its power.
     is_closed: bool,
+    pub(super) is_reusable: bool,
 }
 
 impl Mesh {
@@ -31,6 +32,7 @@ impl Mesh {
         if !plan.is_supported {
             return Ok(());
         }
+        let may_reuse = node.could_use(weft_gossip::Feature::FLEETS.level, &Default::default());
         let mut seed = [0; 32];
         self.rng.fill_bytes(&mut seed);
         let key = OneTimeKey::from_seed(seed);
@@ -42,7 +44,18 @@ impl Mesh {
         let permit = self.authority().permit(terms);
         self.note(format!("h{on}: token {}, of the first release: {is_old}", self.tokens.len()));
         self.unchanged(on, |mesh| mesh.publish(on, &plan.statements))?;
-        self.tokens.push(Token { sponsor: on, permit, key, users: Vec::new(), is_closed: false });
+        let reusable = weft_gossip::ReusableToken::new(vec![permit.clone()], 100)
+            .filter(|_| may_reuse && seed[0] % 2 == 0);
+        let is_reusable = reusable.is_some();
+        self.publish(on, reusable.map(|it| weft_gossip::Statement::Token(it.into())).as_slice())?;
+        self.tokens.push(Token {
+            sponsor: on,
+            is_reusable,
+            permit,
+            key,
+            users: Vec::new(),
+            is_closed: false,
+        });
         if self.pick(2) == 0 { self.redeem(self.tokens.len() - 1, true) } else { Ok(()) }
     }
 
@@ -55,7 +68,28 @@ impl Mesh {
         self.report.forged += 1;
         let token = self.pick(self.tokens.len());
         let has_key = self.pick(2) == 0;
+        if self.tokens[token].is_reusable && self.pick(2) == 0 {
+            self.cancel(token)?;
+        }
         self.redeem(token, has_key)
+    }
+
+    /// `weft token cancel` of a reusable token, on any node.
+    fn cancel(&mut self, number: usize) -> Result<(), String> {
+        let (on, key) = (self.pick(self.hosts.len()), self.tokens[number].key.public());
+        let Some(node) =
+            self.operable(on).filter(|it| it.trust().reusable_tokens().contains_key(&key))
+        else {
+            return Ok(());
+        };
+        let plan = node
+            .plan(&MembershipChange { cancelled: [key].into(), ..Default::default() }, self.now);
+        if !plan.is_supported || self.tokens[number].is_closed {
+            return Ok(());
+        }
+        self.note(format!("h{on}: cancels token {number}"));
+        self.tokens[number].is_closed = true;
+        self.publish(on, &plan.statements)
     }
 
     fn redeem(&mut self, number: usize, has_key: bool) -> Result<(), String> {
@@ -101,7 +135,12 @@ impl Mesh {
             let is_user =
                 |token: &&Token| token.users.iter().any(|it| self.hosts[*it].name() == *name);
             let is_revoked = self.hosts.iter().any(|host| host.revoked.contains(name));
-            if self.tokens.iter().find(is_user).is_some_and(|token| token.users.len() == 1) {
+            if self
+                .tokens
+                .iter()
+                .find(is_user)
+                .is_some_and(|token| token.users.len() == 1 && !token.is_reusable)
+            {
                 // It stays even if an earlier revocation of its sponsor, elsewhere, did not list it.
                 *self.expected.entry(*name).or_insert(true) |= !is_revoked;
             } else if !is_revoked {
