@@ -35,7 +35,8 @@ impl Packet {
 }
 
 /// Returns two addresses of a range that are not in use on this host, so that no policy applies to them here. They are
-/// next to the host's own address, so that ICMP errors from a firewall stay on this node.
+/// near the host's own address, so that ICMP errors from a firewall stay on this node. They are not those that the next Pods get,
+/// because it takes long to delete the flows of an address.
 ///
 /// The first and the last address are left out: reverse path filters refuse them.
 pub(super) fn spare_addresses(
@@ -53,7 +54,12 @@ pub(super) fn spare_addresses(
     };
     let (first, last) = (number(range.network()), number(range.broadcast()));
     let own = gateway.map_or(last, number);
-    let candidates = (own.saturating_add(1)..last).chain((first.saturating_add(1)..own).rev());
+    // The first grant to a node has at least this size.
+    let near = own.saturating_add(((last - first) / 256).min(64) + 1).min(last);
+    let candidates = (own.saturating_add(1)..near)
+        .rev()
+        .chain(near..last)
+        .chain((first.saturating_add(1)..own).rev());
     let mut spare = candidates.filter_map(address).filter(|address| !local.contains(address));
     Some([spare.next()?, spare.next()?])
 }
@@ -73,5 +79,7 @@ mod tests {
         assert_eq!(spare(Some(2), &[3]), Some([at(4), at(5)]));
         assert_eq!(spare(Some(5), &[2, 3, 4]), Some([at(6), at(1)]));
         assert_eq!(spare(Some(5), &[1, 2, 3, 4]), None);
+        let large = spare_addresses("10.0.0.0/12".parse().unwrap(), Some(at(1)), &[at(64)].into());
+        assert_eq!(large, Some([at(65), at(63)]));
     }
 }
