@@ -168,7 +168,8 @@ fn token_rights(args: &RightsArgs, plan: &Plan) -> Result<Rights, Failure> {
     let [policies, outside_sources] =
         [args.policies, args.outside_sources].map(|it| it == Some(Switch::On));
     let unlimited = Rights { policies, networks, nickname, ..Rights::ALL };
-    if plan.supported {
+    // A member of 0.1.0 that this node does not know of would refuse the new one, which opens nothing.
+    if plan.supported || plan.held_back_by.is_empty() {
         // Limits would have no effect on a node that writes the policies.
         let default = (!policies).then(|| ["default".to_owned()].into());
         let namespaces = args.namespaces.clone().map_or(default, |it| it.0);
@@ -177,14 +178,6 @@ fn token_rights(args: &RightsArgs, plan: &Plan) -> Result<Rights, Failure> {
     if args.namespaces.as_ref().is_some_and(|it| it.0.is_some()) {
         let why = why_unsupported(plan);
         return Err(Failure::Failed(format!("namespaces cannot be limited yet, because {why}")));
-    }
-    let is_unlimited = outside_sources && (policies || args.namespaces.is_some());
-    if plan.held_back_by.is_empty() && !is_unlimited {
-        return Err(Failure::Failed(format!(
-            "the rights of a token cannot be limited yet, because {}: start another node, or ask for no limits with \
-             --namespaces '*' --outside-sources",
-            why_unsupported(plan)
-        )));
     }
     output::eprint_lines(&format!(
         "warning: the new node may use any namespace and source address, because {}",
