@@ -12,6 +12,7 @@
 pub mod batch;
 pub mod checksum;
 pub mod echo;
+pub mod heap;
 pub mod kernel;
 pub mod names;
 pub mod netns;

@@ -106,6 +106,7 @@ fn run_node(
     sources: Option<Arc<dyn Reread>>,
     origin: Option<declared::Origin>,
 ) -> Result<Option<Pairs>, LaunchError> {
+    weft_netio::heap::release_large_buffers();
     let raise = |(soft, hard): (u64, u64)| {
         setrlimit(RLIMIT_NOFILE, soft.max(weft_server_limits::OPEN_FILES.min(hard)), hard)
     };
