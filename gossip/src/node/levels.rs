@@ -102,7 +102,9 @@ impl Node {
 
     /// Returns the highest level that any member uses.
     pub fn mesh_level(&self) -> Level {
-        let others = self.features.announced.keys().filter(|node| self.counts(**node));
+        let higher =
+            self.features.announced.iter().filter(|(_, it)| it.levels.used > self.own.level());
+        let others = higher.map(|(node, _)| node).filter(|node| self.counts(**node));
         others.map(|node| self.levels_of(*node).used).fold(self.own.level(), Level::max)
     }
 
@@ -182,7 +184,7 @@ impl Node {
     /// Returns a warning if some members use a level that others lack. This happens if a member raised its level before
     /// it knew of the others.
     pub(super) fn level_warning(&self) -> Option<Diagnosis> {
-        let level = self.mesh_level();
+        let level = Some(self.mesh_level()).filter(|level| *level > Level::FIRST)?;
         let mut behind = self.held_back_by(level);
         // After a start, this node may know nothing of others but their addresses.
         behind.retain(|node| *node == self.name || self.decoded.info(*node).is_some());
