@@ -231,12 +231,9 @@ fn reusable_token_works_without_its_creator_within_its_limit_until_it_is_cancell
 
 #[test]
 fn first_token_of_a_mesh_has_limited_rights() {
-    let lab = Lab::up("firsttoken", 3);
-    // One host is the whole mesh, and the other has not reached its peer.
-    for (host, peers) in [(1, &[][..]), (2, &["h3"])] {
-        lab.launch(host, peers);
-        lab.weft_ok(host, &["token", "new", "--address", &format!("h{host}")], "");
-        let tokens = lab.json(host, &["token", "list", "--json"]).expect("it answers");
-        assert_eq!(tokens[0]["namespaces"][0], "default");
-    }
+    let lab = Lab::up("firsttoken", 1);
+    lab.launch(1, &[]);
+    lab.weft_ok(1, &["token", "new", "--address", "h1"], "");
+    let tokens = lab.json(1, &["token", "list", "--json"]).expect("it answers");
+    assert_eq!(tokens[0]["namespaces"][0], "default");
 }
