@@ -17,7 +17,7 @@ pub struct MembershipChange {
     pub revoked: BTreeSet<PeerName>,
     /// The members that lose the right to write objects.
     pub demoted: BTreeSet<PeerName>,
-    /// The keys of reusable tokens that admit nobody any more.
+    /// The keys of the reusable tokens to cancel.
     pub cancelled: BTreeSet<PeerName>,
     /// Whether a new authority takes over. It must sign the plan.
     pub is_succession: bool,

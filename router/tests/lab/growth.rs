@@ -1,4 +1,4 @@
-//! What a change costs a daemon, in counts, before and after the state has grown tenfold. `scripts/bench growth` shows them.
+//! Counts the cost of a change before and after the state has grown tenfold. `scripts/bench growth` shows the counts.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -14,7 +14,7 @@ use super::EXPIRED;
 use crate::daemon::links::Answer;
 use crate::daemon::store::{self, ADMISSIONS, StoreError};
 
-/// What the mesh knows about a reusable token of which this node is a sponsor.
+/// The state of a reusable token of which this node is a sponsor.
 #[derive(Debug)]
 pub(in crate::daemon) struct Offer {
     permit: Permit,
