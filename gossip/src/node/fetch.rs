@@ -137,7 +137,7 @@ impl Node {
             }
             self.lacks_above(from, theirs).is_some()
                 && (!self.disputes.concern(origin)
-                    || !self.needs_repair(theirs)
+                    || !self.needs_repair(from, theirs)
                     || self.below(REPAIRS_OF_DISPUTED) == 0)
         });
         // No other node is likely to push the neighbour's own records first, and statements decide about all others.
@@ -168,7 +168,7 @@ impl Node {
             }
             self.spread.note_known(origin, from);
             None
-        } else if self.needs_repair(theirs) {
+        } else if self.needs_repair(from, theirs) {
             Some(0)
         } else if theirs.watermark > ours.watermark {
             Some(ours.watermark)
@@ -187,8 +187,12 @@ impl Node {
 
     /// Returns whether the versions in an entry cannot show why its records differ from this node's. Then a record was
     /// withheld from one of the two nodes, or arrived out of order. Both request all records of the origin.
-    fn needs_repair(&self, theirs: &DigestEntry) -> bool {
+    fn needs_repair(&self, from: PeerName, theirs: &DigestEntry) -> bool {
         let origin = PeerName::from_bytes(theirs.origin);
+        if origin == from && theirs.watermark < theirs.newest {
+            // It is still collecting its own records, and will offer them again.
+            return false;
+        }
         let ours = self.store.entry(origin);
         // If the origin died before any node had all its records, the watermarks may never become equal.
         let may_stay_incomplete = || {
@@ -225,7 +229,7 @@ impl Node {
                 return true;
             }
             if let Some(version) = self.lacks_above(from, theirs) {
-                self.stats.repairs += u64::from(self.needs_repair(theirs));
+                self.stats.repairs += u64::from(self.needs_repair(from, theirs));
                 wanted.push(Version { origin: theirs.origin, version });
             }
             false
@@ -316,6 +320,7 @@ impl Node {
         restored: &BTreeMap<PeerName, u64>,
         now: Time,
     ) -> Option<()> {
+        let may_be_cut = self.has_long_history(to);
         let replies = &mut self.neighbours.get_mut(&to)?.replies;
         let mut may_send = |record: &Record| {
             let is_left = replies.is_left(REPLIES, now.since_start());
@@ -346,8 +351,12 @@ impl Node {
                 .after(first)
                 .filter(|it| it.version() > known || !it.key().kind.is_restored())
             {
-                // A restarted node waits for a run from 0 of its own records.
-                let from = if name == to { first } else { origin.previous(record.version()) };
+                // A restarted node takes a run from 0 for the end of its own records.
+                let from = match name == to {
+                    true if may_be_cut || record.version() == origin.newest() => first,
+                    true => record.version(),
+                    false => origin.previous(record.version()),
+                };
                 if !may_send(record) {
                     return Some(());
                 }

@@ -13,6 +13,7 @@ mod levels;
 mod missed;
 mod objects;
 mod removal;
+mod restarts;
 mod rings;
 mod spread;
 mod tokens;

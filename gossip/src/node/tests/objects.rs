@@ -282,7 +282,7 @@ fn full_store_refuses_objects() {
     assert_eq!(node.objects(Time::START).count(), crate::limits::MAX_OBJECT_BYTES / 30_100);
 }
 
-fn pod(name: &str, address: IpAddr) -> PodInfo {
+pub(super) fn pod(name: &str, address: IpAddr) -> PodInfo {
     let labels = [("app", name), ("pod-template-hash", "5d8c9f7b6d"), ("tier", "backend")];
     PodInfo {
         namespace: "default".into(),
