@@ -93,7 +93,7 @@ fn measure(lab: &Lab, round: u32) -> BTreeMap<&'static str, Counts> {
             drop(lab.weft_ok(2, &["policy", "apply", "-f", "-"], &policy("default", round)))
         }),
         ("a remote route comes and goes", &route),
-        (OTHER_RESTART, &|| restart(lab, 2)),
+        ("the other node restarts", &|| restart(lab, 2)),
         (OWN_RESTART, &|| restart(lab, 1)),
     ];
     let cost = |(name, change): (&'static str, &dyn Fn())| {
@@ -107,7 +107,6 @@ fn measure(lab: &Lab, round: u32) -> BTreeMap<&'static str, Counts> {
     changes.into_iter().map(cost).collect()
 }
 
-const OTHER_RESTART: &str = "the other node restarts";
 const OWN_RESTART: &str = "the node restarts";
 
 #[test]
@@ -125,8 +124,7 @@ fn costs_follow_the_change_and_not_the_size() {
     let large = measure(lab, 3);
     println!("{}", json!({"40": small, "400": large}));
     for (name, [received, written, compilations, walks]) in large {
-        // Depending on timing, a restarted neighbour sends all its own records again.
-        assert!(name == OTHER_RESTART || received <= 2 * small[name][0] + NOISE, "{name}");
+        assert!(received <= 2 * small[name][0] + NOISE, "{name}");
         assert!(written <= 2 * small[name][1] + NOISE, "{name}");
         assert!(name == OWN_RESTART || (compilations, walks) == (0, 0), "{name}");
     }

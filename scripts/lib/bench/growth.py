@@ -10,7 +10,6 @@ from gossip import build_tests, figures
 ABOUT = (
     "Two daemons run. One has the Pods, and has written as many policies. The counts are those of the other one, which tracks "
     "thirty flows for each Pod. The test `growth::` takes them, and fails if they grow with the size."
-    " The exception is the gossip after a restart of the other node, which in some runs sends all its records again."
 )
 
 
