@@ -6,7 +6,7 @@ use std::process::Command;
 
 use weft_api::diagnosis::{Diagnosis, Fix};
 
-use super::{COMMENT, Chain, Crossing, Place, Reading, Rule, Verdict};
+use super::{COMMENT, Chain, Crossing, Place, Reading, Rule, Verdict, reached_from};
 
 /// The programs, each with the file that lists the tables of its family, and whether this is IPv4.
 const PROGRAMS: [(&str, &str, bool); 2] = [
@@ -48,6 +48,7 @@ pub(super) fn read(bridge: &str) -> Reading {
         }
         let listing = String::from_utf8_lossy(&output.stdout);
         let rules: Vec<_> = listing.lines().filter_map(|line| rule(line, bridge)).collect();
+        let rules = reached_from("FORWARD", rules);
         let last = rules.iter().rfind(|rule| rule.chain == "FORWARD");
         let drops = listing.lines().any(|line| line == "-P FORWARD DROP")
             || last.is_some_and(Rule::drops_all);
@@ -71,7 +72,8 @@ fn rule(line: &str, bridge: &str) -> Option<Rule> {
                 words.next();
             }
             "-m" if words.clone().next() == Some("comment") => {}
-            "-j" => {
+            "-j" | "-g" => {
+                rule.target = words.clone().next().map(str::to_owned);
                 rule.verdict = match words.next() {
                     Some("ACCEPT") => Verdict::Accept,
                     Some("DROP" | "REJECT") => Verdict::Drop,
@@ -112,6 +114,19 @@ pub(super) fn change(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rules_for_packets_to_the_host_do_not_count() {
+        let lines = [
+            "-A INPUT -j in",
+            "-A in -i weft -j ACCEPT",
+            "-A FORWARD -g a",
+            "-A a -j b",
+            "-A b -i weft -j DROP",
+        ];
+        let rules = reached_from("FORWARD", lines.map(|it| rule(it, "weft").unwrap()).into());
+        assert_eq!(Vec::from_iter(rules.iter().map(|it| &it.chain)), ["FORWARD", "a", "b"]);
+    }
 
     #[test]
     fn rules_are_read() {

@@ -27,8 +27,10 @@ mod nft;
 pub(crate) mod passage;
 mod traffic;
 
+use std::collections::BTreeSet;
 use std::fmt;
 
+use itertools::Itertools;
 use tracing::{debug, info, warn};
 use weft_api::diagnosis::Diagnosis;
 
@@ -73,7 +75,7 @@ struct Chain {
     is_ipv6: bool,
     /// Whether it drops the packets that no rule accepts.
     drops: bool,
-    /// The rules of its table.
+    /// Its rules, and those of the chains to which it leads.
     rules: Vec<Rule>,
 }
 
@@ -99,6 +101,24 @@ struct Rule {
     verdict: Verdict,
     /// Whether Weft inserted it.
     is_own: bool,
+    /// The chain in which it continues.
+    target: Option<String>,
+    /// Whether a map decides about that.
+    has_map: bool,
+}
+
+/// Returns those rules of a table that the packets of one chain may meet.
+fn reached_from(chain: &str, mut rules: Vec<Rule>) -> Vec<Rule> {
+    let chains = rules.iter().into_group_map_by(|rule| rule.chain.as_str());
+    let (mut reached, mut next) = (BTreeSet::new(), vec![chain]);
+    while let Some(chain) = next.pop() {
+        let own = chains.get(chain).filter(|_| reached.insert(chain.to_owned()));
+        next.extend(own.into_iter().flatten().filter_map(|rule| rule.target.as_deref()));
+    }
+    if !rules.iter().any(|rule| rule.has_map && reached.contains(&rule.chain)) {
+        rules.retain(|rule| reached.contains(&rule.chain));
+    }
+    rules
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

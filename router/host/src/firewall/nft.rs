@@ -2,7 +2,7 @@
 
 use std::io;
 
-use super::{COMMENT, Chain, Place, Rule, Verdict};
+use super::{COMMENT, Chain, Place, Rule, Verdict, reached_from};
 use crate::netfilter::netlink::{DUMP, Netfilter, Request, array, find, number, text};
 use crate::netfilter::objects::{
     CHAIN_NAME, GET_CHAIN, GET_RULE, RULE_CHAIN, TABLE, expressions, list,
@@ -31,6 +31,9 @@ const IMMEDIATE: u16 = 2;
 const VALUE: u16 = 1;
 const VERDICT: u16 = 2;
 const VERDICT_CODE: u16 = 1;
+const VERDICT_CHAIN: u16 = 2;
+const LOOKUP_RESULT: u16 = 3;
+const VERDICT_REGISTER: u32 = 0;
 const DROP: u32 = 0;
 const ACCEPT: u32 = 1;
 
@@ -52,6 +55,7 @@ pub(super) fn chains(netlink: &mut Netfilter, bridge: &str) -> io::Result<Vec<Ch
         for (table, chain, by_policy) in found {
             let mut rules = Vec::new();
             list(netlink, ask(GET_RULE), &table, |message| rules.push(rule(message, bridge)))?;
+            let rules = reached_from(&chain, rules);
             let last = rules.iter().rfind(|rule| rule.chain == chain);
             let drops = by_policy || last.is_some_and(Rule::drops_all);
             let place = Place::Nft { family, table, chain };
@@ -91,11 +95,15 @@ fn rule(message: &[u8], bridge: &str) -> Rule {
             }
             b"immediate\0" => {
                 let verdict = nested(IMMEDIATE, VERDICT);
+                rule.target = verdict.map(|it| text(it, VERDICT_CHAIN)).filter(|it| !it.is_empty());
                 rule.verdict = match verdict.and_then(|verdict| number(verdict, VERDICT_CODE)) {
                     Some(DROP) => Verdict::Drop,
                     Some(ACCEPT) => Verdict::Accept,
                     _ => Verdict::Other,
                 };
+            }
+            b"lookup\0" if number(data, LOOKUP_RESULT) == Some(VERDICT_REGISTER) => {
+                (rule.has_map, rule.is_conditional) = (true, true);
             }
             b"reject\0" => rule.verdict = Verdict::Drop,
             // Extensions of iptables.
