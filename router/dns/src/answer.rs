@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use domain::base::iana::{Class, Opcode, OptRcode, Rcode};
+use domain::base::iana::{Class, Opcode, Rcode};
 use domain::base::message_builder::PushError;
 use domain::base::name::ToLabelIter;
 use domain::base::{Message, MessageBuilder, Name, Rtype, Serial, StaticCompressor, ToName, Ttl};
@@ -10,12 +10,7 @@ use domain::rdata::{A, Aaaa, Ptr, Soa, Srv, ZoneRecordData};
 
 use crate::members::Viewer;
 use crate::names::{Named, Names, Place, labels_from_root, text_of};
-
-/// The longest answer over UDP, in bytes. It fits into the smallest MTU of IPv6 (RFC 9715).
-pub const MAX_UDP: u16 = 1232;
-
-/// The length that every client accepts over UDP, in bytes (RFC 1035, section 2.3.4).
-const MIN_UDP: u16 = 512;
+use crate::relay::{MAX_UDP, error, has_invalid_edns, udp_limit};
 
 /// The length of the OPT record without options, in bytes.
 const OPT_LEN: usize = 11;
@@ -78,7 +73,8 @@ impl<Id: Ord + Clone> Names<Id> {
         if header.opcode() != Opcode::QUERY {
             return Decision::Answer(error(&query, Rcode::NOTIMP));
         }
-        let Ok(question) = query.sole_question() else {
+        let Some(question) = query.sole_question().ok().filter(|_| !has_invalid_edns(&query))
+        else {
             return Decision::Answer(error(&query, Rcode::FORMERR));
         };
         // Nobody needs a copy of all names.
@@ -244,8 +240,7 @@ impl<Id: Ord + Clone> Names<Id> {
         udp: bool,
     ) -> Result<Vec<u8>, PushError> {
         let edns = query.opt();
-        let length = edns.as_ref().map_or(MIN_UDP, |edns| edns.udp_payload_size());
-        let limit = if udp { length.clamp(MIN_UDP, MAX_UDP) } else { u16::MAX };
+        let limit = if udp { udp_limit(query).min(MAX_UDP) } else { u16::MAX };
         let rcode = if found.is_some() { Rcode::NOERROR } else { Rcode::NXDOMAIN };
         let builder = MessageBuilder::from_target(StaticCompressor::new(Vec::new()));
         let mut answer = builder.map_err(|_| PushError::ShortBuf)?.start_answer(query, rcode)?;
@@ -270,9 +265,6 @@ impl<Id: Ord + Clone> Names<Id> {
             additional.opt(|opt| {
                 opt.set_udp_payload_size(MAX_UDP);
                 opt.set_dnssec_ok(edns.dnssec_ok());
-                if edns.version() > 0 {
-                    opt.set_rcode(OptRcode::BADVERS);
-                }
                 Ok(())
             })?;
         }
@@ -304,21 +296,6 @@ fn record(address: IpAddr) -> Data {
         IpAddr::V4(v4) => A::new(v4).into(),
         IpAddr::V6(v6) => Aaaa::new(v6).into(),
     }
-}
-
-fn error(query: &Message<&[u8]>, rcode: Rcode) -> Vec<u8> {
-    let builder = MessageBuilder::new_vec();
-    let mut answer = builder.start_error(query, rcode);
-    answer.header_mut().set_ra(true);
-    let mut additional = answer.additional();
-    if query.opt().is_some() {
-        // Without it, clients believe that the server does not know EDNS (RFC 6891, section 7).
-        let _ = additional.opt(|opt| {
-            opt.set_udp_payload_size(MAX_UDP);
-            Ok(())
-        });
-    }
-    additional.finish()
 }
 
 /// Returns the text of a name without a dot.

@@ -93,8 +93,14 @@ pub fn addresses(answer: &[u8]) -> Vec<IpAddr> {
 
 /// Returns whether a message is the answer to this query.
 pub fn is_answer(answer: &[u8], query: &[u8]) -> bool {
-    let (answer, query) = (Message::from_octets(answer), Message::from_octets(query));
-    answer.is_ok_and(|answer| query.is_ok_and(|query| answer.is_answer(&query)))
+    let (Ok(answer), Ok(query)) = (Message::from_octets(answer), Message::from_octets(query))
+    else {
+        return false;
+    };
+    // A server without EDNS may not repeat the question (RFC 6891, section 7).
+    let header = answer.header();
+    answer.is_answer(&query)
+        || header.qr() && header.id() == query.header().id() && header.rcode() == Rcode::FORMERR
 }
 
 /// Returns whether an answer only says that the name server cannot help.

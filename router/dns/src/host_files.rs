@@ -101,7 +101,6 @@ impl HostsFile {
         let name = question.qname();
         let addresses = self.0.get(&name.to_string().to_ascii_lowercase())?;
         let mut answer = MessageBuilder::new_vec().start_answer(&query, Rcode::NOERROR).ok()?;
-        answer.header_mut().set_ra(true);
         let ttl = Ttl::from_secs(1);
         let pushed =
             match addresses.iter().find(|it| it.is_ipv4() == (question.qtype() == Rtype::A)) {
@@ -110,6 +109,6 @@ impl HostsFile {
                 None => Ok(()),
             };
         pushed.ok()?;
-        Some(answer.finish())
+        Some(crate::relay::finish(answer.additional(), &query))
     }
 }

@@ -17,13 +17,15 @@ mod foreign;
 mod host_files;
 mod members;
 mod names;
+mod relay;
 #[cfg(test)]
 mod tests;
 
-pub use answer::{Decision, MAX_UDP, Query, failure};
+pub use answer::{Decision, Query, failure};
 pub use foreign::{
     address_query, addresses, grow_older, has_records, is_answer, is_failure, lifetime, question,
 };
 pub use host_files::{HostsFile, ResolvConf};
 pub use members::{Member, Network, is_host_name};
 pub use names::{Domain, Named, Names, Port, given_name};
+pub use relay::{MAX_UDP, answer_for, plain_query};

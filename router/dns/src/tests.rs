@@ -1,3 +1,4 @@
+mod edns;
 mod members;
 
 use std::collections::BTreeSet;

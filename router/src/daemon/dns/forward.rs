@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::Instant;
-use weft_dns::{HostsFile, grow_older, lifetime, question};
+use weft_dns::{HostsFile, answer_for, grow_older, lifetime, plain_query};
 
 use super::lock;
 use super::upstream::Upstreams;
@@ -17,16 +17,12 @@ use super::watched::Watched;
 /// The maximum number of questions in progress. Each has a socket for each name server that it asks. Further ones wait.
 const MAX_PENDING: usize = 512;
 
-/// The maximum number of different messages with the same question that are in progress. If a name server asks this one
-/// again, it gets an error after a few rounds, and so does the client.
-const MAX_SAME: usize = 4;
-
 /// The maximum number of cached answers, their maximum length in bytes, and the maximum time for which they are used.
 const MAX_CACHED: usize = 1024;
 const MAX_CACHED_LEN: usize = 4096;
 const MAX_AGE: u32 = 300;
 
-/// A query without its ID, and whether it came over UDP. Most clients send the same bytes for the same question.
+/// Whether a query came over UDP, and its plain form.
 type Key = (bool, Vec<u8>);
 type Answer = Arc<OnceCell<Option<Vec<u8>>>>;
 
@@ -36,8 +32,8 @@ pub(super) struct Forwarder {
     hosts: Watched<HostsFile>,
     upstreams: Upstreams,
     slots: Semaphore,
-    /// The queries in progress, by their questions. Clients with the same query share one answer.
-    pending: Mutex<BTreeMap<String, BTreeMap<Key, Answer>>>,
+    /// The queries in progress. Clients with the same query share one answer, which also ends a loop of name servers.
+    pending: Mutex<BTreeMap<Key, Answer>>,
     cache: Mutex<BTreeMap<Key, Cached>>,
 }
 
@@ -51,19 +47,12 @@ struct Cached {
 /// A query in progress. Dropping it ends the query, also if the client's connection is evicted before the answer.
 struct Asking<'a> {
     forwarder: &'a Forwarder,
-    question: String,
     key: &'a Key,
 }
 
 impl Drop for Asking<'_> {
     fn drop(&mut self) {
-        let mut pending = lock(&self.forwarder.pending);
-        if let Some(same) = pending.get_mut(&self.question) {
-            same.remove(self.key);
-            if same.is_empty() {
-                pending.remove(&self.question);
-            }
-        }
+        lock(&self.forwarder.pending).remove(self.key);
     }
 }
 
@@ -81,16 +70,12 @@ impl Forwarder {
 
     /// Returns the answer of the host's name servers, or `None` if there is none in time.
     pub(super) async fn ask(&self, query: &[u8], udp: bool) -> Option<Vec<u8>> {
-        let (id, rest) = query.split_first_chunk::<2>()?;
-        let key = (udp, rest.to_vec());
+        let key = (udp, plain_query(query).unwrap_or_else(|| query.to_vec()));
         let answer = match self.hosts.get().answer(query).or_else(|| self.cached(&key)) {
             Some(answer) => Some(answer),
-            None => self.ask_once(query, key).await,
+            None => self.ask_once(key).await,
         };
-        answer.map(|mut answer| {
-            answer.splice(..2, *id);
-            answer
-        })
+        answer_for(query, answer?, udp)
     }
 
     fn cached(&self, key: &Key) -> Option<Vec<u8>> {
@@ -102,18 +87,10 @@ impl Forwarder {
         Some(answer)
     }
 
-    async fn ask_once(&self, query: &[u8], key: Key) -> Option<Vec<u8>> {
-        let question = question(query)?;
-        let shared = {
-            let mut pending = lock(&self.pending);
-            let same = pending.entry(question.clone()).or_default();
-            if same.len() >= MAX_SAME && !same.contains_key(&key) {
-                return None;
-            }
-            same.entry(key.clone()).or_default().clone()
-        };
-        let asking = Asking { forwarder: self, question, key: &key };
-        let answer = shared.get_or_init(|| self.ask_servers(query, key.0)).await.clone();
+    async fn ask_once(&self, key: Key) -> Option<Vec<u8>> {
+        let shared = lock(&self.pending).entry(key.clone()).or_default().clone();
+        let asking = Asking { forwarder: self, key: &key };
+        let answer = shared.get_or_init(|| self.ask_servers(&key.1, key.0)).await.clone();
         drop(asking);
         if let Some(answer) = &answer {
             self.remember(key, answer);

@@ -113,7 +113,7 @@ async fn same_questions_share_one_answer() {
     .await;
     // The first name server does not exist.
     let (forwarder, _file) = forwarder(&["127.53.0.9", "127.53.0.1"]);
-    let queries = [1, 2, 3].map(|id| query(b"a", id, b""));
+    let queries = [(b"a", 1), (b"A", 2), (b"a", 3)].map(|(name, id)| query(name, id, b""));
     let answers = queries.each_ref().map(|query| forwarder.ask(query, true));
     let answers = futures_util::future::join_all(answers).await;
     for (query, found) in queries.iter().zip(answers) {
@@ -128,10 +128,9 @@ async fn same_questions_share_one_answer() {
 async fn abandoned_queries_do_not_block_their_question() {
     serve("127.53.0.4", async |query| answer(&query)).await;
     let (forwarder, _file) = forwarder(&["127.53.0.4"]);
-    for variant in (0..).take(MAX_SAME) {
-        // This polls the query once, and drops it.
-        futures_util::FutureExt::now_or_never(forwarder.ask(&query(b"a", 1, &[variant]), true));
-    }
+    // This polls the query once, and drops it.
+    futures_util::FutureExt::now_or_never(forwarder.ask(&query(b"a", 1, b""), true));
+    assert!(lock(&forwarder.pending).is_empty());
     let query = query(b"a", 1, b"");
     assert_eq!(forwarder.ask(&query, true).await, Some(answer(&query)));
 }
