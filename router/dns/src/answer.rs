@@ -7,6 +7,7 @@ use domain::base::message_builder::PushError;
 use domain::base::name::ToLabelIter;
 use domain::base::{Message, MessageBuilder, Name, Rtype, Serial, StaticCompressor, ToName, Ttl};
 use domain::rdata::{A, Aaaa, Ptr, Soa, Srv, ZoneRecordData};
+use ipnet::IpNet;
 
 use crate::members::Viewer;
 use crate::names::{Named, Names, Place, labels_from_root, text_of};
@@ -87,8 +88,9 @@ impl<Id: Ord + Clone> Names<Id> {
         let (found, in_domain) = match self.place(name) {
             Place::Inside(key) => (self.look_up(&key, kind, from, is_reachable), true),
             Place::Impossible => (None, true),
-            Place::Outside => match self.address_in_ranges(name) {
-                Some(address) => (self.look_up_address(viewer, address, kind), false),
+            Place::Outside => match self.prefix_in_ranges(name) {
+                Some(it) if it.prefix_len() < it.max_prefix_len() => (Some(Vec::new()), false),
+                Some(it) => (self.look_up_address(viewer, it.addr(), kind), false),
                 // The C library then asks the container's next name server, which is Podman's.
                 None if is_of_podman(name) => {
                     return Decision::Answer(error(&query, Rcode::REFUSED));
@@ -122,12 +124,12 @@ impl<Id: Ord + Clone> Names<Id> {
         let Ok(query) = Message::from_octets(message) else { return false };
         query.sole_question().is_ok_and(|it| {
             let (name, viewer) = (it.qname(), self.viewer(client, false));
-            let is_pod = |address| self.hosts_at(address).any(|pod| viewer.sees(pod));
+            let is_pod = |it: IpNet| self.hosts_at(it.addr()).any(|pod| viewer.sees(pod));
             !matches!(self.place(name), Place::Outside)
                 || it.qclass() == Class::IN
                     && (sole_label(name).is_some()
                         || self.aliased(viewer, name, it.qtype()).is_some()
-                        || self.address_in_ranges(name).is_some_and(is_pod))
+                        || self.prefix_in_ranges(name).is_some_and(is_pod))
         })
     }
 
@@ -153,8 +155,8 @@ impl<Id: Ord + Clone> Names<Id> {
         is_own.then(|| self.find_alias(viewer, &labels.join(".")))?
     }
 
-    fn address_in_ranges(&self, name: &impl ToLabelIter) -> Option<IpAddr> {
-        address_of(name).filter(|address| self.ranges.iter().any(|range| range.contains(address)))
+    fn prefix_in_ranges(&self, name: &impl ToLabelIter) -> Option<IpNet> {
+        prefix_of(name).filter(|prefix| self.ranges.iter().any(|range| range.contains(prefix)))
     }
 
     /// Returns the records of a name in the domain, or `None` if the name does not exist.
@@ -186,7 +188,13 @@ impl<Id: Ord + Clone> Names<Id> {
             });
             return Some(records.collect());
         }
-        let hosts = self.find(viewer, key)?;
+        // A denial would also hold for the ports below this name (RFC 8020).
+        let has_ports = || {
+            let (host, protocol) = key.rsplit_once("._")?;
+            let mut ports = self.find(viewer, host)?.into_iter().flat_map(|it| &it.ports);
+            ports.any(|it| it.protocol == protocol).then(Vec::new)
+        };
+        let hosts = self.find(viewer, key).or_else(has_ports)?;
         if key.is_empty() {
             return Some(if wants(Rtype::SOA) { vec![self.soa()?.into()] } else { Vec::new() });
         }
@@ -309,33 +317,26 @@ fn is_of_podman(name: &impl ToLabelIter) -> bool {
     labels_from_root(name).take(2).filter_map(text_of).eq(["podman", "dns"])
 }
 
-/// Returns the address that a reverse name stands for (RFC 1035, section 3.5; RFC 3596, section 2.5).
-fn address_of(name: &impl ToLabelIter) -> Option<IpAddr> {
-    let mut labels = labels_from_root(name);
-    let mut next =
-        || Some(std::str::from_utf8(labels.next()?.as_slice()).ok()?.to_ascii_lowercase());
-    if next()? != "arpa" {
-        return None;
-    }
-    let address = match next()?.as_str() {
-        "in-addr" => {
-            let mut octets = [0; 4];
-            for octet in &mut octets {
-                *octet = next()?.parse().ok()?;
-            }
-            Ipv4Addr::from(octets).into()
-        }
-        "ip6" => {
-            let mut bits = 0;
-            for _ in 0..32 {
-                let digit = next().filter(|digit| digit.len() == 1)?;
-                bits = bits << 4 | u128::from_str_radix(&digit, 16).ok()?;
-            }
-            Ipv6Addr::from(bits).into()
-        }
+/// Returns the addresses that a reverse name stands for (RFC 1035, section 3.5; RFC 3596, section 2.5).
+fn prefix_of(name: &impl ToLabelIter) -> Option<IpNet> {
+    let mut labels = labels_from_root(name).map(text_of);
+    labels.next()?.filter(|it| it == "arpa")?;
+    let (step, radix, whole) = match labels.next()??.as_str() {
+        "in-addr" => (8, 10, 32_u8),
+        "ip6" => (4, 16, 128),
         _ => return None,
     };
-    next().is_none().then_some(address)
+    let (mut bits, mut left) = (0, whole);
+    for label in labels {
+        let digits = label.filter(|it| radix == 10 || it.len() == 1)?;
+        left = left.checked_sub(step)?;
+        bits |= u128::from(u8::from_str_radix(&digits, radix).ok()?) << left;
+    }
+    let first = match whole {
+        32 => Ipv4Addr::from(u32::try_from(bits).ok()?).into(),
+        _ => Ipv6Addr::from(bits).into(),
+    };
+    IpNet::new(first, whole - left).ok()
 }
 
 /// Returns the number of leading bits that two addresses have in common.

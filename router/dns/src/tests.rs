@@ -78,6 +78,14 @@ fn ask(names: &Names<u16>, name: &str, kind: Rtype) -> (Rcode, Vec<String>) {
 }
 
 #[test]
+fn names_above_existing_ones_are_not_denied() {
+    for name in ["_tcp.web.weft.internal", "default.pod.weft.internal", "0.32.10.in-addr.arpa"] {
+        assert_eq!(ask(&names(), name, Rtype::A), (Rcode::NOERROR, Vec::new()), "{name}");
+    }
+    assert_eq!(ask(&names(), "_udp.web.weft.internal", Rtype::A).0, Rcode::NXDOMAIN);
+}
+
+#[test]
 fn names_resolve_in_any_case() {
     let names = names();
     let ok = |records: &[&str]| (Rcode::NOERROR, records.iter().map(|&it| it.to_owned()).collect());
