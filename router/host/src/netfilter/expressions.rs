@@ -10,6 +10,8 @@ const EQUAL: u32 = 0;
 const UNEQUAL: u32 = 1;
 const INTERNET_CHECKSUM: u32 = 1;
 const GO_TO: i32 = -4;
+const DROP: u32 = 0;
+const ADD: u32 = 0;
 
 /// A place in a packet, in bytes from the start of a header.
 #[derive(Debug, Clone, Copy)]
@@ -100,4 +102,21 @@ pub(crate) fn untrack() -> Vec<u8> {
 pub(crate) fn go_to(chain: &str) -> Vec<u8> {
     let verdict = nested(2, &[number(1, GO_TO.cast_unsigned()), attribute(2, &name(chain))]);
     expression("immediate", &[number(1, VERDICT_REGISTER), nested(2, &[verdict])])
+}
+
+/// Drops the packet.
+pub(crate) fn discard() -> Vec<u8> {
+ expression("immediate", &[number(1, VERDICT_REGISTER), nested(2, &[nested(2, &[number(1, DROP)])])])
+}
+
+/// Requires that a set has the IPv4 address in a field, or lacks it.
+pub(crate) fn is_in(field: Field, set: &str, is_wanted: bool) -> Vec<u8> {
+ let lookup = [attribute(1, &name(set)), number(2, REGISTER), number(5, (!is_wanted).into())];
+ [field.load(&[0; 4]), expression("lookup", &lookup)].concat()
+}
+
+/// Adds the IPv4 address in a field to a set.
+pub(crate) fn add_to(field: Field, set: &str) -> Vec<u8> {
+ let addition = [attribute(1, &name(set)), number(3, ADD), number(4, REGISTER)];
+ [field.load(&[0; 4]), expression("dynset", &addition)].concat()
 }

@@ -3,9 +3,11 @@
 //! `weft_dns` leads its DNS queries to other ports than those of Docker's resolver. It belongs to its netlink socket, so the kernel
 //! deletes it when the daemon ends. Its rules keep no state, so the very next query goes to Docker again.
 //!
-//! `weft_dns_down` stays. It turns Docker's denials of the mesh's names into failures, which clients do not cache.
+//! `weft_dns_down` stays, and corrects Docker's answers: see `down`.
 //!
 //! The program `nft` could neither enter the namespace nor keep the socket.
+
+mod down;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -20,7 +22,7 @@ use nix::sys::socket::{MsgFlags, recv, send};
 use rtnetlink::packet_core::{NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use weft_wiring::messages::address_of;
 
-use crate::netfilter::expressions::{Field, go_to, has, has_bits, lacks, number, untrack, write};
+use crate::netfilter::expressions::{Field, has, lacks, number, untrack, write};
 use crate::netfilter::netlink::{CREATE, Request, first_error, name};
 use crate::netfilter::objects::{CHAIN_NAME, RULE_CHAIN, RULE_EXPRESSIONS, TABLE};
 use crate::netfilter::transaction::framed;
@@ -59,17 +61,6 @@ const DESTINATION_PORT: Field = Field::Transport(2);
 const UDP: (u8, u32) = (17, 6);
 const TCP: (u8, u32) = (6, 16);
 
-/// The flags of a DNS message over UDP, and the position of the name in its question.
-const FLAGS: Field = Field::Transport(10);
-const NAME: u32 = 20;
-
-/// The maximum length of a label, and of the labels before the domain that is recognised, in bytes.
-const MAX_LABEL: u8 = 63;
-const MAX_PREFIX: u32 = 128;
-
-/// The number of bytes that one expression can compare.
-const MAX_COMPARED: usize = 16;
-
 /// The tables in one namespace. Dropping it deletes `weft_dns`, which takes some milliseconds.
 #[derive(Debug)]
 pub struct Redirection {
@@ -86,7 +77,7 @@ impl Redirection {
     /// The kernel refused, for example because an earlier daemon still has the table.
     pub fn install(socket: OwnedFd, [udp, tcp]: [u16; 2], domain: &str) -> io::Result<Self> {
         let install =
-            |flags| commit(&socket, [redirecting(flags, udp, tcp), staying(udp, domain)].concat());
+            |flags| commit(&socket, [redirecting(flags, udp, tcp), down::table([udp, tcp], domain)].concat());
         let is_owned = match install(OWNER) {
             Err(error)
                 if matches!(
@@ -149,45 +140,6 @@ fn redirecting(flags: u32, udp: u16, tcp: u16) -> Vec<Request> {
             batch.push(rule(REDIRECTING.0, OUTPUT, &expressions));
         }
     }
-    batch
-}
-
-/// Returns the requests for the table that changes Docker's NXDOMAIN to SERVFAIL, for names without a dot and names in the
-/// domain. `own` is the port from which Weft answers.
-fn staying(own: u16, domain: &str) -> Vec<Request> {
-    let (table, mut batch) = (STAYING.0, creation(STAYING, 0));
-    batch.extend(
-        ["denial", "failure"]
-            .map(|it| request(table, NEW_CHAIN, CREATE).attribute(CHAIN_NAME, &name(it))),
-    );
-    let is_denial = [
-        has(PROTOCOL, &[UDP.0]),
-        has(SOURCE, &DOCKER_RESOLVER.octets()),
-        lacks(DESTINATION, &RELAY.octets()),
-        lacks(SOURCE_PORT, &own.to_be_bytes()),
-        has_bits(FLAGS, &[0x80, 0x0f], &[0x80, 3]),
-        go_to("denial"),
-    ];
-    batch.extend([
-        rule(table, OUTPUT, &is_denial),
-        rule(table, "failure", &[write(FLAGS, &[0x81, 0x82], UDP.1)]),
-    ]);
-    // A name is a list of labels, each after its length, and ends with a zero.
-    let name_has = |at, bytes: &[u8]| has(Field::Transport(NAME + at), bytes);
-    let single = (1..=MAX_LABEL)
-        .map(|len| [name_has(0, &[len]), name_has(1 + u32::from(len), &[0])].concat());
-    let labels = domain
-        .split('.')
-        .flat_map(|label| u8::try_from(label.len()).into_iter().chain(label.bytes()));
-    let whole: Vec<u8> = labels.chain([0]).collect();
-    let (skipped, end) = whole.split_at(whole.len().saturating_sub(MAX_COMPARED));
-    let skipped = u32::try_from(skipped.len()).unwrap_or(0);
-    let in_domain = (2..=MAX_PREFIX).map(|at| name_has(at + skipped, end));
-    batch.extend(
-        single
-            .chain(in_domain)
-            .map(|condition| rule(table, "denial", &[condition, go_to("failure")])),
-    );
     batch
 }
 
@@ -268,8 +220,13 @@ mod tests {
         socket
     }
 
-    /// Sends a query from an address, lets a server deny it, and returns the response code that the client gets.
-    fn denial(from: Ipv4Addr, name: &str, server: &UdpSocket) -> u8 {
+    /// Returns the response code that a client gets if a server denies its query.
+fn denial(from: Ipv4Addr, name: &str, server: &UdpSocket) -> u8 {
+ exchange(from, name, server, false).unwrap()[3] & 0xf
+}
+
+/// Lets a server answer a query as Docker would. Returns what the client gets, unless the table drops it.
+fn exchange(from: Ipv4Addr, name: &str, server: &UdpSocket, is_known: bool) -> Option<Vec<u8>> {
         let mut message = vec![0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
         for label in name.split('.') {
             message.push(label.len().try_into().unwrap());
@@ -280,10 +237,14 @@ mod tests {
         client.connect((DOCKER_RESOLVER, 53)).unwrap();
         client.send(&message).unwrap();
         let (_, sender) = server.recv_from(&mut message).unwrap();
-        message[2..4].copy_from_slice(&[0x81, 0x83]);
-        server.send_to(&message, sender).unwrap();
-        client.recv(&mut message).unwrap();
-        message[3] & 0xf
+        message[2..4].copy_from_slice(&[0x81, if is_known { 0x80 } else { 0x83 }]);
+if is_known {
+message.extend_from_within(12..);
+message.extend([0, 0, 2, 88, 0, 4, 10, 32, 0, 1]);
+}
+server.send_to(&message, sender).ok()?;
+client.recv(&mut message).unwrap();
+Some(message)
     }
 
     #[test]
@@ -315,6 +276,16 @@ mod tests {
                 !String::from_utf8(tables).unwrap().contains(&format!("{}\n", REDIRECTING.0))
             };
             assert!((0..1000).any(is_gone));
+let nft = |command| crate::netfilter::transaction::nft(&[command], "").unwrap();
+for (name, is_known) in [("db", true), ("db", false), ("db.front", false)] {
+ nft("flush set ip weft_dns_down begun; flush set ip weft_dns_down brief");
+ assert_eq!(exchange(client, name, &docker, is_known), None, "{name}");
+}
+nft("flush set ip weft_dns_down brief; flush set ip weft_dns_down long");
+for name in ["a", "web.shop_front"] {
+ let answer = exchange(client, name, &docker, true).unwrap();
+ assert!(answer.ends_with(&[0, 0, 0, 1, 0, 4, 10, 32, 0, 1]), "{answer:?}");
+}
             for (name, code) in
                 [("db", 2), ("db.shop.a-rather-long-domain.internal", 2), ("db.example", 3)]
             {
