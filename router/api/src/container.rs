@@ -65,6 +65,9 @@ pub struct Description {
     pub host_names: Vec<String>,
     /// Whether the runtime cannot tell the labels.
     pub lacks_labels: bool,
+    /// Whether a [`ContainerState`] will tell when it is ready.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub unready: bool,
 }
 
 /// The part of a container's description that changes while it runs, or that Docker tells only after the start.
@@ -79,6 +82,9 @@ pub struct ContainerState {
     pub host_names: Vec<String>,
     /// Whether it fails its health check.
     pub unhealthy: bool,
+    /// Whether it is starting, paused or stopping.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub unready: bool,
 }
 
 /// The result of turning a container's description into a Pod, apart from its namespace and labels.
@@ -91,6 +97,9 @@ pub struct Profile {
     /// Whether it fails its health check. Its names then lead to it only if they have no healthy Pod.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub unhealthy: bool,
+    /// Whether it is starting, paused or stopping, which has the same effect.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub unready: bool,
     /// The keys of the labels that the Pod lacks, or has with an empty value, because no policy could name them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unmapped_labels: Vec<String>,

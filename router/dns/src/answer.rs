@@ -105,7 +105,7 @@ impl<Id: Ord + Clone> Names<Id> {
                             (self.look_up(&key, kind, from, is_reachable), false)
                         }
                         (Some((hosts, _)), _) => {
-                            let addresses = addresses(hosts, kind, from.seed, is_reachable);
+                            let addresses = addresses(hosts, viewer, kind, from.seed, is_reachable);
                             (Some(addresses.into_iter().map(record).collect()), false)
                         }
                         (None, None) => return Decision::Forward,
@@ -198,7 +198,7 @@ impl<Id: Ord + Clone> Names<Id> {
         if key.is_empty() {
             return Some(if wants(Rtype::SOA) { vec![self.soa()?.into()] } else { Vec::new() });
         }
-        let mut addresses = addresses(hosts, kind, from.seed, is_reachable);
+        let mut addresses = addresses(hosts, viewer, kind, from.seed, is_reachable);
         self.keep_first(&mut addresses, from.client);
         Some(addresses.into_iter().map(record).collect())
     }
@@ -280,15 +280,17 @@ impl<Id: Ord + Clone> Names<Id> {
     }
 }
 
-/// Returns the reachable addresses of some hosts in random order. Those that fail their health checks count only if all do.
+/// Returns the reachable addresses of some hosts in random order. Those that fail their health checks count only if all do,
+/// or if the client is one of them: the members of a cluster must find each other to become healthy.
 fn addresses(
     mut hosts: Vec<&Named>,
+    viewer: Viewer<'_>,
     kind: Rtype,
     seed: u64,
     is_reachable: impl Fn(IpAddr) -> bool,
 ) -> Vec<IpAddr> {
     hosts.retain(|host| host.addresses.iter().any(|it| is_reachable(*it)));
-    if hosts.iter().any(|host| !host.is_unhealthy()) {
+    if hosts.iter().any(|host| !host.is_unhealthy()) && !hosts.iter().any(|it| viewer.is(it)) {
         hosts.retain(|host| !host.is_unhealthy());
     }
     shuffle(&mut hosts, seed);

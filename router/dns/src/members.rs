@@ -33,7 +33,7 @@ pub struct Member {
     pub name: String,
     /// The names in its own networks, in lower case.
     pub aliases: Vec<String>,
-    /// Whether it fails its health check.
+    /// Whether it fails its health check, or is not ready.
     pub is_unhealthy: bool,
 }
 
@@ -94,6 +94,11 @@ impl Viewer<'_> {
     pub(crate) fn sees(self, pod: &Named) -> bool {
         let is_open = pod.member.is_none() || pod.own_networks().any(|it| it.is_open);
         self.is_host || is_open && !self.is_confined() || self.common_network(pod).is_some()
+    }
+
+    /// Returns whether a Pod is an interface of the client's container.
+    pub(crate) fn is(self, pod: &Named) -> bool {
+        self.pod.is_some_and(|own| own.names.first() == pod.names.first())
     }
 
     fn common_network(&self, pod: &Named) -> Option<&Network> {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use nix::sys::signal::Signal;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::json;
@@ -138,6 +139,8 @@ pub(crate) struct Details {
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Condition {
     pub(crate) running: bool,
+    #[serde(default)]
+    pub(crate) paused: bool,
     /// The reason why the last start has failed.
     pub(crate) error: String,
     pub(crate) health: Option<Health>,
@@ -154,6 +157,23 @@ pub(crate) struct Health {
 pub(crate) struct Config {
     #[serde(default)]
     pub(crate) hostname: String,
+    #[serde(default)]
+    stop_signal: String,
+}
+
+impl Config {
+    /// Returns whether `docker stop` begins with this signal.
+    pub(crate) fn stops_with(&self, signal: i32) -> bool {
+        let own = self.stop_signal.to_ascii_uppercase();
+        let named = |name| format!("SIG{name}").parse::<Signal>().ok().map(|it| it as i32);
+        let number = match own.trim_start_matches("SIG") {
+            "" => named("TERM"),
+            // That of systemd.
+            "RTMIN+3" => Some(37),
+            other => other.parse().ok().or_else(|| named(other)),
+        };
+        number == Some(signal)
+    }
 }
 
 #[derive(Debug, Deserialize)]
@@ -195,12 +215,17 @@ pub(crate) struct Events {
 }
 
 impl Events {
-    /// Calls `handle` with the ID of the container of each event, until Docker ends.
-    pub(crate) async fn read(self, mut handle: impl FnMut(String)) -> Outcome<()> {
+    /// Calls `handle` with the ID of the container of each event, and the signal that it was sent, until Docker ends.
+    pub(crate) async fn read(self, mut handle: impl FnMut(String, Option<i32>)) -> Outcome<()> {
         let handle_line = |line: &[u8]| {
             let event: serde_json::Value = serde_json::from_slice(line).unwrap_or_default();
-            let id = event.pointer("/Actor/ID").and_then(|id| id.as_str());
-            id.map(str::to_owned).into_iter().for_each(&mut handle);
+            let text = |path| event.pointer(path)?.as_str();
+            if let Some(id) = text("/Actor/ID") {
+                handle(
+                    id.to_owned(),
+                    text("/Actor/Attributes/signal").and_then(|it| it.parse().ok()),
+                );
+            }
         };
         self.docker.0.follow(&self.path, handle_line).await.map_err(|_| self.docker.no_answer())
     }
@@ -212,7 +237,8 @@ impl Docker {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let mut path =
             format!("/events?since={}.{:09}&filters=", now.as_secs(), now.subsec_nanos());
-        let filters = json!({"type": ["container"], "event": ["rename", "health_status"]});
+        let events = ["rename", "health_status", "kill", "pause", "unpause"];
+        let filters = json!({"type": ["container"], "event": events});
         percent_encode(&filters.to_string(), &mut path);
         Events { docker: self.clone(), path }
     }

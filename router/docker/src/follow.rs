@@ -1,5 +1,6 @@
 //! Keeps the names and the health of containers up to date. Docker tells them only after the start, and they can change.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::task::AbortHandle;
@@ -8,6 +9,7 @@ use weft_api::attach::{Attachment, ChangeRequest};
 use weft_api::container::ContainerState;
 use weft_api::diagnosis::Diagnosis;
 use weft_api::problem::Code;
+use weft_layout::host_ifname;
 
 use crate::api::Details;
 use crate::join::{endpoint_of, is_further, short_id};
@@ -17,8 +19,9 @@ use crate::{Driver, Outcome};
 #[derive(Debug, Default)]
 pub(crate) struct Follower {
     task: Mutex<Option<AbortHandle>>,
-    /// Held while a state is passed to the daemon, so that the states arrive in the order of Docker's answers.
-    turn: tokio::sync::Mutex<()>,
+    /// The interfaces of containers that are stopping. Held while a state is passed to the daemon, so that the states arrive in the
+    /// order of Docker's answers.
+    stopping: tokio::sync::Mutex<BTreeSet<String>>,
 }
 
 impl Follower {
@@ -34,14 +37,22 @@ impl Driver {
     /// DNS queries.
     pub(crate) async fn refresh(self: Arc<Self>, container: String) {
         self.follow();
-        self.update(&container).await;
+        self.update(&container, None).await;
     }
 
-    async fn update(&self, container: &str) {
+    /// `signalled` is a signal, with the interfaces that the container had when it got it.
+    async fn update(&self, container: &str, signalled: Option<(i32, Vec<Attachment>)>) {
         let updated = async {
             let details = self.docker.inspect(container).await?;
-            let _turn = self.follower.turn.lock().await;
-            self.apply(&details, self.interfaces_of(container).await?).await
+            let mut stopping = self.follower.stopping.lock().await;
+            let port = |it: &Attachment| host_ifname(&it.container, &it.ifname);
+            if let Some((_, all)) = signalled.filter(|it| details.config.stops_with(it.0)) {
+                stopping.retain(|it| self.host.has_port(it));
+                stopping.extend(all.iter().map(port));
+            }
+            let attached = self.interfaces_of(container).await?;
+            let is_stopping = attached.iter().any(|it| stopping.contains(&port(it)));
+            self.apply(&details, attached, is_stopping).await
         };
         let failure = updated.await.err();
         // A container that has ended has no attachments.
@@ -56,7 +67,13 @@ impl Driver {
         self.backlog.report(container, problem);
     }
 
-    async fn apply(&self, details: &Details, attached: Vec<Attachment>) -> Outcome<()> {
+    async fn apply(
+        &self,
+        details: &Details,
+        attached: Vec<Attachment>,
+        is_stopping: bool,
+    ) -> Outcome<()> {
+        let health = details.state.health.as_ref().map(|it| it.status.as_str());
         let (settings, config) = (&details.network_settings, &details.config);
         for attachment in &attached {
             let mut endpoints = settings.networks.values();
@@ -72,7 +89,8 @@ impl Driver {
                     .filter(|it| !it.is_empty())
                     .map(Into::into)
                     .collect(),
-                unhealthy: details.state.health.as_ref().is_some_and(|it| it.status == "unhealthy"),
+                unhealthy: health == Some("unhealthy"),
+                unready: health == Some("starting") || details.state.paused || is_stopping,
             };
             let pod = format!(":{}", attachment.ifname);
             let request = ChangeRequest { pod, state: Some(state), ..ChangeRequest::default() };
@@ -93,9 +111,11 @@ impl Driver {
         }
         let (driver, events) = (self.clone(), self.docker.events());
         let follow = async move {
-            let handle = |container: String| {
+            let handle = |container: String, signal| {
                 let updating = driver.clone();
-                driver.backlog.spawn(async move { updating.update_if_attached(container).await });
+                driver
+                    .backlog
+                    .spawn(async move { updating.update_if_attached(container, signal).await });
             };
             if let Err(error) = events.read(handle).await {
                 debug!(%error, "Docker sends no more events");
@@ -104,9 +124,10 @@ impl Driver {
         *task = Some(tokio::spawn(follow).abort_handle());
     }
 
-    async fn update_if_attached(&self, container: String) {
-        if self.interfaces_of(&container).await.is_ok_and(|found| !found.is_empty()) {
-            self.update(&container).await;
+    async fn update_if_attached(&self, container: String, signal: Option<i32>) {
+        let attached = self.interfaces_of(&container).await.unwrap_or_default();
+        if !attached.is_empty() {
+            self.update(&container, signal.zip(Some(attached))).await;
         }
     }
 }

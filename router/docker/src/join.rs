@@ -82,6 +82,7 @@ impl Driver {
             description: Some(Description {
                 labels: container.labels,
                 host_names,
+                unready: true,
                 ..Description::default()
             }),
             ifname,

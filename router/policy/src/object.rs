@@ -67,7 +67,7 @@ pub struct Pod {
     pub networks: Vec<Membership>,
     /// Its names in those of these networks that are its own. The first is that of its container.
     pub aliases: Vec<String>,
-    /// Whether it fails its health check.
+    /// Whether it fails its health check, or is not ready.
     pub is_unhealthy: bool,
 }
 

@@ -26,6 +26,7 @@ pub(crate) fn ps(attachments: &[Attachment]) -> String {
             Some(_) => "disconnected",
             None if row.is_reservation() => "starting",
             None if row.profile.unhealthy => "unhealthy",
+            None if row.profile.unready => "not ready",
             None => "",
         };
         let (id, ifname) = (short_id(&row.container), clean(&row.ifname));

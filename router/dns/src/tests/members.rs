@@ -72,6 +72,8 @@ fn alias_stands_for_all_replicas_that_are_healthy() {
         replica.member.as_mut().unwrap().is_unhealthy = number < 50;
         names.set(&number, Some(replica));
     }
-    let count = |name| ask_as(&names, "10.32.1.99", name, Rtype::A).unwrap().len();
-    assert_eq!(["worker", "c10"].map(count), [200, 1]);
+    names.set(&250, Some(member(250, &["back"], &[])));
+    let count = |client, name| ask_as(&names, client, name, Rtype::A).unwrap().len();
+    assert_eq!(["worker", "c10"].map(|name| count("10.32.1.250", name)), [200, 1]);
+    assert_eq!(["10.32.1.10", "10.32.1.99"].map(|peer| count(peer, "worker")), [240, 240]);
 }

@@ -43,7 +43,7 @@ pub(crate) fn apply_description(request: &mut AttachRequest, isolates: bool) {
         network.isolation = network.isolation.or(isolates.then_some(Isolation::Isolated));
     }
     let Some(description) = request.description.take() else { return };
-    let Description { labels, mut aliases, host_names, lacks_labels } = description;
+    let Description { labels, mut aliases, host_names, lacks_labels, unready } = description;
     let namespace = request.namespace.as_ref().or(labels.get(PROJECT_LABEL));
     request.namespace =
         namespace.and_then(|name| NamespaceName::derived_from(name)).map(String::from);
@@ -55,6 +55,7 @@ pub(crate) fn apply_description(request: &mut AttachRequest, isolates: bool) {
     }
     aliases.splice(..0, request.pod.clone());
     let profile = &mut request.profile;
+    profile.unready = unready;
     profile.unmapped_labels.extend(lacks_labels.then(|| ALL_LABELS.to_owned()));
     for (key, value) in labels.into_iter().filter(|(key, _)| !is_bookkeeping(key)) {
         let (has_key, has_value) =
@@ -97,7 +98,7 @@ pub(super) fn apply_state(pod: &mut Attachment, state: &ContainerState) {
     for (key, _) in name_labels(&gone, pod.namespace.as_deref(), &pod.container) {
         pod.labels.remove(&key);
     }
-    pod.profile.unhealthy = state.unhealthy;
+    (pod.profile.unhealthy, pod.profile.unready) = (state.unhealthy, state.unready);
     let with = |count: usize| {
         let (mut pod, aliases) = (pod.clone(), state.aliases.iter().take(count));
         let given: Vec<_> = pod.pod.iter().chain(aliases).cloned().collect();

@@ -36,7 +36,7 @@ pub(crate) fn local_pod(attachment: &Attachment, node: &str) -> Pod {
         node: Some(node.to_owned()),
         networks: memberships(attachment, true).collect(),
         aliases: attachment.profile.aliases.clone(),
-        is_unhealthy: attachment.profile.unhealthy,
+        is_unhealthy: attachment.profile.unhealthy || attachment.profile.unready,
     }
 }
 
