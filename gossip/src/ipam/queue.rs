@@ -9,7 +9,9 @@ use super::{
     address_space::{AddressSpace, number},
     error::AllocateError,
     limits::MAX_PENDING,
+    range_set::RangeSet,
     types::{Request, RequestId},
+    wire::AddressRange,
 };
 use crate::Time;
 
@@ -44,6 +46,13 @@ impl RequestQueue {
             }
             Ok((wanted, within)) => {
                 let numbers = |all: &[IpAddr]| all.iter().copied().map(number).collect();
+                let mut spared = RangeSet::default();
+                for subnet in &request.spared {
+                    spared.insert(AddressRange {
+                        start: number(subnet.network()),
+                        end: number(subnet.broadcast()),
+                    });
+                }
                 self.pending.push_back(PendingRequest {
                     id,
                     key: key.to_owned(),
@@ -52,6 +61,7 @@ impl RequestQueue {
                     only_within: request.only_within,
                     preferred: numbers(&request.preferred),
                     avoided: numbers(&request.avoided),
+                    spared,
                     not_before: request.not_before,
                     deadline,
                 });
@@ -105,6 +115,7 @@ pub(super) struct PendingRequest {
     pub(super) only_within: bool,
     pub(super) preferred: BTreeSet<u128>,
     pub(super) avoided: BTreeSet<u128>,
+    pub(super) spared: RangeSet,
     /// The time until which the request waits in any case; `None` once that has passed.
     pub(super) not_before: Option<Time>,
     pub(super) deadline: Time,

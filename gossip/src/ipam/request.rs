@@ -11,6 +11,7 @@ use super::{
     limits::HANDOVER,
     local::LocalAddresses,
     queue::{Outcome, PendingRequest, SubnetConstraint},
+    range_set::RangeSet,
 };
 use crate::Time;
 
@@ -167,11 +168,16 @@ fn best_free(
             && local.owned().contains(*number)
             && local.allocations().holder(pool_index, *number).is_none()
     };
-    pending.preferred.iter().copied().find(is_unused).or_else(|| {
-        let lowest = local.lowest_free(pool_index, (low, high));
+    let best = |spared: &RangeSet| {
+        let part = |number: u128| spared.covering(number, number);
         let next = |last: &u128| {
-            local.lowest_free(pool_index, (last.checked_add(1).filter(|it| *it <= high)?, high))
+            let after = part(*last).map_or(*last, |it| it.end).checked_add(1)?;
+            local.lowest_free(pool_index, (Some(after).filter(|it| *it <= high)?, high))
         };
-        successors(lowest, next).find(|number| !pending.avoided.contains(number)).or(lowest)
-    })
+        let free = || successors(local.lowest_free(pool_index, (low, high)), next);
+        let preferred = pending.preferred.iter().copied().filter(is_unused);
+        let unclaimed = free().filter(|number| !pending.avoided.contains(number));
+        preferred.chain(unclaimed).chain(free()).find(|number| part(*number).is_none())
+    };
+    best(&pending.spared).or_else(|| best(&RangeSet::default()))
 }

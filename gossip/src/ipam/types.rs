@@ -159,6 +159,8 @@ pub struct Request {
     pub preferred: Vec<IpAddr>,
     /// The addresses to assign last, because other Pods may want them back.
     pub avoided: Vec<IpAddr>,
+    /// The subnets that belong to others. Their addresses are assigned only if this node has no other.
+    pub spared: Vec<IpNet>,
     /// The earliest time at which the request is served.
     pub not_before: Option<Time>,
 }

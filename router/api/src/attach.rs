@@ -63,6 +63,9 @@ pub struct AttachRequest {
     /// The subnets that the addresses must come from, at most one for each range.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub subnets: Vec<IpNet>,
+    /// The subnets of other networks. Their addresses are chosen only if the node has no other.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub spared: Vec<IpNet>,
     /// The MAC address of an existing interface that other software created. Otherwise the MAC
     /// address is derived from the IP address.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 /// The beginning of the container name of a reservation. Docker requests an address before it names the container.
@@ -63,6 +64,9 @@ pub struct Description {
     pub aliases: Vec<String>,
     /// The names that count in its network, but not below the mesh's domain: its short ID and its host name.
     pub host_names: Vec<String>,
+    /// The subnets that its network was given.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub subnets: Vec<IpNet>,
     /// Whether the runtime cannot tell the labels.
     pub lacks_labels: bool,
     /// Whether a [`ContainerState`] will tell when it is ready.
@@ -100,6 +104,9 @@ pub struct Profile {
     /// Whether it is starting, paused or stopping, which has the same effect.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub unready: bool,
+    /// The subnets that its network was given.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub subnets: Vec<IpNet>,
     /// The keys of the labels that the Pod lacks, or has with an empty value, because no policy could name them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unmapped_labels: Vec<String>,

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use ipnet::IpNet;
 use nix::sys::signal::Signal;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -49,12 +50,25 @@ pub struct Network {
 #[serde(rename_all = "PascalCase")]
 struct Ipam {
     driver: String,
+    #[serde(default, deserialize_with = "or_default")]
+    config: Vec<Pool>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Pool {
+    #[serde(rename = "Subnet", default)]
+    subnet: String,
 }
 
 impl Network {
     /// Returns whether Weft connects its containers.
     pub fn is_of_weft(&self) -> bool {
         self.driver == DRIVER
+    }
+
+    /// Returns the subnets that Docker reports for it.
+    pub fn subnets(&self) -> impl Iterator<Item = IpNet> {
+        self.ipam.config.iter().flat_map(|it| it.subnet.parse())
     }
 
     pub(crate) fn membership(&self) -> Outcome<Membership> {

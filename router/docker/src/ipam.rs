@@ -109,6 +109,7 @@ impl Driver {
             request.ips = vec![address.into()];
         } else {
             request.subnets = vec![call.pool];
+            request.spared = networks.iter().flat_map(|it| it.subnets()).collect();
             let starter = match call.options.get(ENDPOINT_NAME) {
                 Some(name) => self.docker.named(name).await?,
                 None => self.find_starter(&networks).await?,

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ipnet::IpNet;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 use weft_api::attach::{AttachRequest, Attachment, Outbound};
@@ -76,17 +77,20 @@ impl Driver {
             None => format!("{}{id}", if is_of_docker { OF_DOCKER } else { FURTHER }),
         };
         let host_names = vec![short_id(&container.id).to_owned()];
+        let ips = addresses([&endpoint.ipv4, &endpoint.ipv6]);
+        let is_part = |subnet: &IpNet| ips.iter().all(|range| !subnet.contains(range));
         let request = AttachRequest {
             container: container.id,
             pod: Some(endpoint.name.clone()),
             description: Some(Description {
                 labels: container.labels,
                 host_names,
+                subnets: network.subnets().filter(is_part).collect(),
                 unready: true,
                 ..Description::default()
             }),
             ifname,
-            ips: addresses([&endpoint.ipv4, &endpoint.ipv6]),
+            ips,
             network: Some(Runtime::Docker.network(&network.name)),
             networks: vec![network.membership()?],
             hairpin: Some(true),

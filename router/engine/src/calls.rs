@@ -60,7 +60,7 @@ impl Engine {
         }
     }
 
-    pub(super) fn start_attach(&mut self, call: AttachCall, now: Time) {
+    pub(super) fn start_attach(&mut self, mut call: AttachCall, now: Time) {
         let is_new = !self.pods.is_attached(&call);
         match self.saving.failure() {
             Some(failure) if is_new => {
@@ -73,6 +73,7 @@ impl Engine {
                 self.catch_up.hold(call)
             }
             _ => {
+                self.policy.spare_subnets(&mut call.request, &self.settings.ranges);
                 let siblings = self.pods.of_container(&call.request.container);
                 match self.policy.check_networks(&call.request, siblings, &self.mesh.node) {
                     Err(body) if is_new => self.outputs.push_back(call.refuse(body)),

@@ -69,6 +69,8 @@ pub struct Pod {
     pub aliases: Vec<String>,
     /// Whether it fails its health check, or is not ready.
     pub is_unhealthy: bool,
+    /// The subnets that its own networks were given.
+    pub subnets: Box<[IpNet]>,
 }
 
 impl Pod {

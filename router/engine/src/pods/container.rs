@@ -43,7 +43,8 @@ pub(crate) fn apply_description(request: &mut AttachRequest, isolates: bool) {
         network.isolation = network.isolation.or(isolates.then_some(Isolation::Isolated));
     }
     let Some(description) = request.description.take() else { return };
-    let Description { labels, mut aliases, host_names, lacks_labels, unready } = description;
+    let Description { labels, mut aliases, host_names, subnets, lacks_labels, unready } =
+        description;
     let namespace = request.namespace.as_ref().or(labels.get(PROJECT_LABEL));
     request.namespace =
         namespace.and_then(|name| NamespaceName::derived_from(name)).map(String::from);
@@ -56,6 +57,7 @@ pub(crate) fn apply_description(request: &mut AttachRequest, isolates: bool) {
     aliases.splice(..0, request.pod.clone());
     let profile = &mut request.profile;
     profile.unready = unready;
+    profile.subnets = if subnets.is_empty() { request.subnets.clone() } else { subnets };
     profile.unmapped_labels.extend(lacks_labels.then(|| ALL_LABELS.to_owned()));
     for (key, value) in labels.into_iter().filter(|(key, _)| !is_bookkeeping(key)) {
         let (has_key, has_value) =

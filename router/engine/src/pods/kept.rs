@@ -152,6 +152,7 @@ impl KeptAddresses {
             only_within: is_reservation && !request.subnets.is_empty(),
             preferred,
             avoided,
+            spared: request.spared.clone(),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use ipnet::IpNet;
 use weft_api::attach::{AttachRequest, Attachment};
 use weft_api::container::{self, ALL_LABELS, Membership, PROJECT_LABEL, Runtime};
 use weft_api::diagnosis::{Diagnosis, few};
@@ -82,6 +83,14 @@ impl Policy {
             refusal.map_or(Ok(()), |why| Err(conflict(why.to_string())))?;
         }
         Ok(())
+    }
+
+    /// Lets a request spare the subnets of all running containers, except those around the addresses that it may get.
+    pub(crate) fn spare_subnets(&self, request: &mut AttachRequest, ranges: &[IpNet]) {
+        let known = self.ordered.cluster.all_pods().flat_map(|pod| &pod.subnets);
+        let mut all: BTreeSet<_> = known.chain(&request.spared).copied().collect();
+        all.retain(|it| !request.subnets.iter().chain(ranges).any(|own| it.contains(own)));
+        request.spared = Vec::from_iter(all);
     }
 
     /// Returns the warnings about the containers among these Pods of this node.

@@ -37,6 +37,7 @@ pub(crate) fn local_pod(attachment: &Attachment, node: &str) -> Pod {
         networks: memberships(attachment, true).collect(),
         aliases: attachment.profile.aliases.clone(),
         is_unhealthy: attachment.profile.unhealthy || attachment.profile.unready,
+        subnets: attachment.profile.subnets.as_slice().into(),
     }
 }
 

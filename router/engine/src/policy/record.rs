@@ -4,9 +4,10 @@
 
 use weft_policy::{Isolation, Labels, Membership, Pod};
 
-/// The beginnings of the keys. The name of a network, or an alias, follows.
+/// The beginnings of the keys. The name of a network, an alias or a subnet follows.
 pub(super) const NETWORK: &str = "weft:network:";
 const ALIAS: &str = "weft:alias:";
+const SUBNET: &str = "weft:subnet:";
 
 const UNHEALTHY: &str = "weft:unhealthy";
 
@@ -22,6 +23,7 @@ pub(crate) fn labels_of(pod: &Pod) -> Labels {
         labels.insert(format!("{NETWORK}{network}"), format!("{}{end}", isolation.as_str()));
     }
     labels.extend(pod.aliases.iter().map(|alias| (format!("{ALIAS}{alias}"), String::new())));
+    labels.extend(pod.subnets.iter().map(|it| (format!("{SUBNET}{it}"), String::new())));
     labels.extend(pod.is_unhealthy.then(|| (UNHEALTHY.to_owned(), String::new())));
     labels
 }
@@ -40,6 +42,8 @@ pub(super) fn pod_with(labels: Vec<(String, String)>) -> Pod {
             pod.networks.push(Membership { network: network.to_owned(), isolation, is_own });
         } else if let Some(alias) = key.strip_prefix(ALIAS) {
             pod.aliases.push(alias.to_owned());
+        } else if let Some(subnet) = key.strip_prefix(SUBNET) {
+            pod.subnets = pod.subnets.iter().copied().chain(subnet.parse()).collect();
         } else if key == UNHEALTHY {
             pod.is_unhealthy = true;
         } else {
@@ -70,6 +74,7 @@ mod tests {
             networks: networks.map(membership).into(),
             aliases: vec!["db".into(), "sql.example".into()],
             is_unhealthy: true,
+            subnets: ["10.32.9.0/24".parse().unwrap()].into(),
             ..Pod::default()
         };
         assert_eq!(pod_with(labels_of(&pod).into_iter().collect()), pod);
