@@ -76,6 +76,15 @@ async fn docker(control: &Path) -> Check {
         let remove = format!("docker network rm {}", for_shell(name));
         return Check::fail(NAME, Diagnosis::new(message).run(remove));
     }
+    let has_all = |it: &&Network| it.is_of_weft() && it.subnets().any(|it| it.prefix_len() == 0);
+    if let Some(Network { name, .. }) = networks.iter().find(has_all) {
+        let cause = format!(
+            "Docker uses Weft on {name}, but reports the subnet 0.0.0.0/0, so tools that trust it trust everybody"
+        );
+        let advice =
+            "create the network again, before Docker 27 with the mesh's range as its --subnet";
+        return Check::warn(NAME, Diagnosis::new(cause).advise(advice));
+    }
     let names = networks.iter().filter(|it| it.is_of_weft()).map(|it| it.name.as_str());
     usable(
         NAME,

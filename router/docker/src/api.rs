@@ -305,6 +305,14 @@ impl Docker {
         self.send(Method::GET, "/_ping").await.map(drop)
     }
 
+    /// Returns whether Docker takes a subnet from the driver although the host has a route to it. Before version 27, it would ask
+    /// for another one for ever.
+    pub async fn accepts_routed_subnet(&self) -> bool {
+        let version: serde_json::Value = self.get_soon("/version").await.unwrap_or_default();
+        let minor = || version.get("ApiVersion")?.as_str()?.strip_prefix("1.")?.parse::<u32>().ok();
+        minor().is_some_and(|it| it >= 46)
+    }
+
     /// Returns all networks.
     ///
     /// # Errors

@@ -18,6 +18,9 @@ use crate::{Driver, Outcome, or_default, refuse};
 const ADDRESS_TYPE: &str = "RequestAddressType";
 const GATEWAY: &str = "com.docker.network.gateway";
 
+/// The subnet that no version of Docker compares with the host's routes.
+const ANY: &str = "0.0.0.0/0";
+
 /// The option in which Docker 29 names the container.
 const ENDPOINT_NAME: &str = "com.docker.network.endpoint.name";
 
@@ -61,7 +64,10 @@ impl Driver {
             return refuse(format!("the mesh has no {family} range, only {all}: {flag}"));
         };
         let mut chosen = range;
-        for text in [&call.pool, &call.sub_pool].into_iter().filter(|text| !text.is_empty()) {
+        for text in [&call.pool, &call.sub_pool]
+            .into_iter()
+            .filter(|text| !["", ANY].contains(&text.as_str()))
+        {
             match text.parse::<IpNet>() {
                 Ok(subnet) if range.contains(&subnet) => chosen = subnet.trunc(),
                 _ => {
@@ -72,9 +78,7 @@ impl Driver {
             }
         }
         let pool = match call.pool.as_str() {
-            // Docker asks for other pools for ever if one overlaps a route of the host, as the mesh's range does. It makes
-            // an exception only for this one.
-            "" if !call.v6 => "0.0.0.0/0".to_owned(),
+            "" if !call.v6 && !self.docker.accepts_routed_subnet().await => ANY.to_owned(),
             "" => range.to_string(),
             _ => call.pool,
         };
@@ -85,6 +89,10 @@ impl Driver {
     /// Reserves an address until its container joins.
     pub(crate) async fn request_address(&self, call: AddressCall) -> Outcome {
         if call.options.get(ADDRESS_TYPE).is_some_and(|kind| kind == GATEWAY) {
+            // A copy of a network has the one that Docker reports.
+            if call.address.parse() == Ok(call.pool.addr()) {
+                return Ok(json!({"Address": call.pool}));
+            }
             return refuse(
                 "a network of Weft has no --gateway: each host is the gateway of its containers",
             );
