@@ -96,9 +96,12 @@ impl Driver {
             let request = ChangeRequest { pod, state: Some(state), ..ChangeRequest::default() };
             self.daemon.change(&request).await?;
         }
-        // An earlier daemon may have ended before it could do this.
-        if attached.len() > 1 || attached.iter().any(is_further) {
-            self.separate(attached, &settings.sandbox_key, false).await?;
+        let Some(first) = attached.first() else { return Ok(()) };
+        if attached.len() > 1
+            || is_further(first)
+            || self.routed.lock().await.contains_key(&first.container)
+        {
+            self.arrange(&first.container, &settings.sandbox_key, None).await?;
         }
         Ok(())
     }

@@ -1,9 +1,9 @@
 //! The two ways, besides the control socket, by which the daemon and the drivers work together.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::BoxFuture;
@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use weft_api::diagnosis::Diagnosis;
 use weft_api::problem::Problem;
 use weft_api::publish::PortProtocol;
-use weft_wiring::Container;
+use weft_wiring::{Container, Members};
 
 /// The maximum number of the drivers' warnings that status shows.
 const MAX_PROBLEMS: usize = 8;
@@ -20,6 +20,12 @@ const MAX_PROBLEMS: usize = 8;
 pub trait Host: Send + Sync {
     /// Has the DNS queries answered in the network namespace that a container with this address has, or will have.
     fn answer_queries(&self, address: IpAddr, netns: PathBuf) -> BoxFuture<'_, ()>;
+
+    /// Delays these answers while the result exists, for some seconds at most.
+    fn hold_queries(&self, netns: &Path) -> Option<watch::Receiver<()>>;
+
+    /// Returns the members of some networks.
+    fn members(&self, networks: BTreeSet<String>) -> Members;
 
     /// Opens a network namespace, and a socket in it. Returns `None` if it does not exist yet.
     fn enter(
@@ -33,7 +39,7 @@ pub trait Host: Send + Sync {
     /// Returns whether the bridge has a port of this name for a Pod.
     fn has_port(&self, name: &str) -> bool;
 
-    /// Returns a channel that is notified when [`Self::admits`] or [`Self::has_port`] may have another result.
+    /// Returns a channel that is notified when [`Self::admits`], [`Self::members`] or [`Self::has_port`] may have another result.
     fn policy_changes(&self) -> watch::Receiver<()>;
 }
 

@@ -5,34 +5,23 @@
 //! for that yet, so the driver itself sets up all its interfaces but one.
 
 use std::net::IpAddr;
-use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use ipnet::IpNet;
 use serde_json::json;
-use tokio::time::{Instant, sleep};
 use weft_api::attach::{AttachRequest, Attachment, Outbound};
 use weft_api::container::{Description, Runtime};
-use weft_api::diagnosis::Diagnosis;
-use weft_api::problem::Code;
 use weft_client::ATTACH_TIMEOUT;
-use weft_layout::host_ifname;
 use weft_wiring::InterfacePlan;
 
 use crate::api::{Container, Network};
 use crate::network::{EndpointCall, addresses};
-use crate::{Driver, DriverError, Outcome, refuse};
+use crate::{Driver, Outcome, refuse};
 
 /// The beginnings of the names of interfaces: those that Docker sets up and renames, and further ones.
 const OF_DOCKER: &str = "ep-";
 const FURTHER: &str = "wf-";
-
-/// The pause between two attempts to enter a namespace, and the time after which they end. Before version 28, Docker creates it
-/// after the driver's last call, some tens of milliseconds before the container's program starts.
-const PAUSE: Duration = Duration::from_millis(2);
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns the part of an endpoint's ID that the name of its interface has.
 pub(crate) fn short_id(id: &str) -> &str {
@@ -119,8 +108,7 @@ impl Driver {
             "DisableGatewayService": true,
         });
         if !others.is_empty() {
-            self.separate(others, &call.sandbox, true).await?;
-            self.backlog.spawn(self.clone().separate_later(reply.attachment.clone(), call.sandbox));
+            self.make_room(reply.attachment.clone(), call.sandbox).await?;
         }
         self.backlog.spawn(self.clone().refresh(reply.attachment.container));
         Ok(joined)
@@ -158,53 +146,5 @@ impl Driver {
         if let Some(address) = attachment.ips.first().filter(|_| sandbox.is_absolute()) {
             self.host.answer_queries(address.addr(), sandbox.to_owned()).await;
         }
-    }
-
-    /// Sets up the further ones among some interfaces, and gives each its own routes. Returns false if it is too early for that.
-    pub(crate) async fn separate(
-        &self,
-        mut all: Vec<Attachment>,
-        sandbox: &Path,
-        makes_room: bool,
-    ) -> Outcome<bool> {
-        let entered = self.host.enter(sandbox.to_owned()).await.map_err(|why| {
-            DriverError::Refused(
-                why.context("cannot give the container a further network").to_string(),
-            )
-        })?;
-        let Some((netns, container)) = entered else { return Ok(false) };
-        for further in all.iter().filter(|it| is_further(it)) {
-            container.adopt(further, netns.as_fd()).await?;
-        }
-        all.sort_by_key(is_further);
-        Ok(container.separate(&all, makes_room).await?)
-    }
-
-    /// Separates the interfaces of a container as soon as Docker has set up a new one.
-    async fn separate_later(self: Arc<Self>, new: Attachment, sandbox: PathBuf) {
-        let deadline = Instant::now() + TIMEOUT;
-        let port = host_ifname(&new.container, &new.ifname);
-        let attempt = async || {
-            // The start of the container may have failed.
-            if !self.host.has_port(&port) {
-                return Ok(true);
-            }
-            if !sandbox.exists() {
-                return Ok(false);
-            }
-            self.separate(self.interfaces_of(&new.container).await?, &sandbox, false).await
-        };
-        let why = loop {
-            match attempt().await {
-                Ok(true) => return,
-                _ if Instant::now() < deadline => sleep(PAUSE).await,
-                Ok(false) => break "Docker has not set it up".to_owned(),
-                Err(error) => break error.to_string(),
-            }
-        };
-        let cause = format!("{} lacks the interface for a network: {why}", new.full_name());
-        let problem =
-            Code::PodDisconnected.with(Diagnosis::new(cause).advise("restart the container"));
-        self.backlog.report(&new.ifname, Some(problem));
     }
 }

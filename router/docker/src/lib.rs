@@ -9,7 +9,7 @@
 //! | `RequestAddress` | reserves an address: the container's previous one, if the driver can identify the container |
 //! | `CreateEndpoint` | returns the MAC address |
 //! | `Join` | reads the container's name and labels, attaches it, has its DNS queries answered, and only then creates its interface |
-//! | `ProgramExternalConnectivity` | publishes its ports |
+//! | `ProgramExternalConnectivity` | gives this interface the default route, and publishes the ports |
 
 mod api;
 mod follow;
@@ -22,6 +22,7 @@ mod ports;
 mod recovery;
 mod relay;
 mod removal;
+mod routes;
 mod standby;
 mod starter;
 
@@ -89,6 +90,7 @@ struct Driver {
     docker: Docker,
     recovery: Recovery,
     follower: Follower,
+    routed: routes::AllRouted,
     /// Locked while ports are chosen and published.
     listeners: Mutex<Listeners>,
     backlog: Backlog,
@@ -109,11 +111,13 @@ pub fn start(control: PathBuf, backlog: Backlog, host: Arc<dyn Host>) -> Router 
         docker: Docker::from_env(),
         recovery: Recovery::default(),
         follower: Follower::default(),
+        routed: Mutex::default(),
         listeners: Mutex::new(Listeners::new(host.clone())),
         host,
         backlog,
     });
     tokio::spawn(driver.clone().recover_if_used());
+    tokio::spawn(driver.clone().follow_members());
     Router::new()
         .route("/{call}", post(serve))
         .layer(DefaultBodyLimit::max(MAX_CALL))

@@ -11,7 +11,7 @@ use weft_api::attach::Attachment;
 use weft_api::container::{ISOLATE, Membership};
 use weft_layout::mac_for;
 
-use crate::join::{endpoint_of, is_further, short_id};
+use crate::join::{endpoint_of, short_id};
 use crate::{DRIVER, Driver, Outcome, or_default, refuse};
 
 /// The beginning of the options that Docker sets itself.
@@ -134,11 +134,8 @@ impl Driver {
         let (gone, kept): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|it| endpoint_of(it) == Some(id));
         for gone in gone {
-            // After `live-restore`, Docker takes all further interfaces down with one of them.
-            let sibling = kept
-                .iter()
-                .find(|it| it.container == gone.container && is_further(it))
-                .filter(|_| is_further(&gone));
+            // The routes change, and after `live-restore`, Docker takes all further interfaces down with one of them.
+            let sibling = kept.iter().find(|it| it.container == gone.container);
             self.detach(gone).await?;
             if let Some(sibling) = sibling {
                 self.backlog.spawn(self.clone().refresh(sibling.container.clone()));

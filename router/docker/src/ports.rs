@@ -81,6 +81,7 @@ impl Binding {
 
 impl Driver {
     pub(crate) async fn publish(&self, mut call: EndpointCall) -> Outcome {
+        self.leave_by(short_id(&call.endpoint)).await?;
         let bindings = call.options.remove(PORT_MAP).unwrap_or_default();
         let bindings = serde_json::from_value::<Option<Vec<Binding>>>(bindings)
             .or_else(|error| refuse(format!("weft cannot read the ports to publish: {error}")))?;

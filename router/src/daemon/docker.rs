@@ -1,9 +1,10 @@
 //! The services that Docker's drivers get from the daemon besides the control socket.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -17,7 +18,7 @@ use weft_desired::policy::PolicyState;
 use weft_netio::netns::Netns;
 use weft_netio::opener::{Kind, Opener, convert};
 use weft_policy::{Connection, Endpoint, Family, FlowState, Pod, Protocol, Traffic};
-use weft_wiring::Container;
+use weft_wiring::{Container, Members};
 
 use super::dns::Resolvers;
 
@@ -66,6 +67,20 @@ impl weft_docker::Host for DockerHost {
                 resolvers.adopt(address, netns).await;
             }
         })
+    }
+
+    fn hold_queries(&self, netns: &Path) -> Option<watch::Receiver<()>> {
+        self.resolvers.as_ref()?.hold(netns)
+    }
+
+    fn members(&self, networks: BTreeSet<String>) -> Members {
+        let mut all: Members = networks.into_iter().map(|it| (it, BTreeSet::new())).collect();
+        for pod in self.policies.load().cluster.all_pods() {
+            for own in pod.networks.iter().filter(|it| it.is_own) {
+                all.get_mut(&own.network).into_iter().for_each(|it| it.extend(&pod.addresses));
+            }
+        }
+        all
     }
 
     fn enter(

@@ -5,37 +5,42 @@
 //!
 //! | priority | packets | table |
 //! |---|---|---|
+//! | 32697 | from an interface's address to the mesh | its own |
+//! | 32698 | to the mesh | that with the routes to [partners](super::partners) |
 //! | 32699 | all | the main one, for routes that are longer than the mesh's range |
 //! | 32700 | from an interface's address | its own |
-//! | 32701 | to the mesh | that of the oldest interface. Docker finds its default route again only while this stays the same |
+//! | 32701 | to the mesh | that of the oldest interface |
 //! | 32800 | without any other route | that of the oldest interface with a gateway |
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::os::fd::{AsRawFd, BorrowedFd};
 
 use futures_util::TryStreamExt;
 use ipnet::IpNet;
 use netlink_packet_route::address::{AddressAttribute, AddressFlags};
-use netlink_packet_route::link::{AfSpecInet, AfSpecUnspec, InetDevConf, LinkAttribute};
-use netlink_packet_route::rule::RuleAttribute::{Destination, Priority, SuppressPrefixLen, Table};
+use netlink_packet_route::link::{
+    AfSpecInet, AfSpecUnspec, InetDevConf, LinkAttribute, LinkMessage,
+};
+use netlink_packet_route::rule::RuleAttribute::{Priority, SuppressPrefixLen, Table};
 use nix::errno::Errno;
 use rtnetlink::LinkUnspec;
 use rtnetlink::sys::TokioSocket;
 use weft_api::attach::Attachment;
 use weft_api::container::Isolation;
 
-use super::messages::{ignoring, is_up, mac_of};
+use super::messages::{address_of, ignoring, is_up};
 use super::netlink::{Netlink, refused};
 use super::plan::MAIN_TABLE;
-use super::routing::{OWN_RULE, add_rule, own_table, route, route_by_source};
-use super::{PodRoute, WireError, default_destination};
+use super::routing::{OWN_RULE, PARTNER_TABLE, add_rule, own_table, route_by_source};
+use super::{WireError, default_destination};
 
 /// The priority of a rule that follows those for the kernel's own tables.
 const AFTER_MAIN: u32 = 32_800;
 
 /// A netlink socket in a container's network namespace, which the caller need not be allowed to enter.
 #[derive(Debug)]
-pub struct Container(Netlink);
+pub struct Container(pub(super) Netlink);
 
 impl Container {
     /// Takes a socket for routes that was opened in the namespace.
@@ -74,44 +79,39 @@ impl Container {
         pod.set_up(name, index).await
     }
 
-    /// Gives some interfaces their tables and rules, in their order. With `makes_room`, the main table then loses its routes to the
-    /// mesh. Returns false if an interface is not up yet. This can be repeated.
+    /// Returns the links that are up, by their addresses.
+    pub(super) async fn links(&self) -> Result<BTreeMap<IpNet, LinkMessage>, WireError> {
+        let links = self.0.handle.link().get().execute().try_collect::<Vec<_>>();
+        let links = links.await.map_err(refused("read the container's interfaces"))?;
+        let addresses = self.0.handle.address().get().execute().try_collect::<Vec<_>>();
+        let addresses = addresses.await.map_err(refused("read the container's addresses"))?;
+        let link = |index| links.iter().find(|it| it.header.index == index && is_up(it)).cloned();
+        Ok(addresses.iter().filter_map(|it| address_of(it).zip(link(it.header.index))).collect())
+    }
+
+    /// Returns whether an interface is up, and has an address for which `is_wanted` is true.
     ///
     /// # Errors
     /// [`WireError::Kernel`].
-    pub async fn separate(
+    pub async fn is_up_with(&self, is_wanted: impl Fn(IpNet) -> bool) -> Result<bool, WireError> {
+        Ok(self.links().await?.into_keys().any(is_wanted))
+    }
+
+    /// Gives an interface its table and its rules. This can be repeated.
+    pub(super) async fn separate(
         &self,
-        interfaces: &[Attachment],
-        makes_room: bool,
-    ) -> Result<bool, WireError> {
-        let links = self.0.handle.link().get().execute().try_collect::<Vec<_>>();
-        let links = links.await.map_err(refused("read the container's interfaces"))?;
-        for interface in interfaces {
-            let mac = interface.mac.parse()?;
-            let Some(link) = links.iter().find(|it| is_up(it) && mac_of(it) == Some(mac)) else {
-                return Ok(false);
-            };
-            let index = link.header.index;
-            self.answer_own_arp(index).await?;
-            let is_internal =
-                interface.memberships().any(|it| it.isolation == Some(Isolation::Internal));
-            for ip in &interface.ips {
-                let mut gateways = interface.gateways.iter().copied().filter(|_| !is_internal);
-                self.add_table(index, *ip, gateways.find(|it| it.is_ipv4() == ip.addr().is_ipv4()))
-                    .await?;
-                if makes_room {
-                    let mut range =
-                        route(&PodRoute { dst: ip.trunc(), ..PodRoute::default() }, index)?;
-                    range.header.protocol = netlink_packet_route::route::RouteProtocol::Kernel;
-                    ignoring(&[Errno::ESRCH], self.0.handle.route().del(range).execute().await)
-                        .map_err(refused(format!(
-                            "move the container's route to {}",
-                            ip.trunc()
-                        )))?;
-                }
-            }
+        interface: &Attachment,
+        index: u32,
+    ) -> Result<(), WireError> {
+        self.answer_own_arp(index).await?;
+        let is_internal =
+            interface.memberships().any(|it| it.isolation == Some(Isolation::Internal));
+        for ip in &interface.ips {
+            let mut gateways = interface.gateways.iter().copied().filter(|_| !is_internal);
+            self.add_table(index, *ip, gateways.find(|it| it.is_ipv4() == ip.addr().is_ipv4()))
+                .await?;
         }
-        Ok(true)
+        Ok(())
     }
 
     async fn add_table(
@@ -127,10 +127,13 @@ impl Container {
             SuppressPrefixLen(ip.prefix_len().into()),
         ];
         let all = default_destination(ip.addr());
-        add_rule(&self.0, Destination, all, longer).await?;
+        add_rule(&self.0, all, all, longer).await?;
         route_by_source(&[], &self.0, index, ip, gateway).await?;
-        add_rule(&self.0, Destination, ip.trunc(), own(OWN_RULE + 1)).await?;
-        add_rule(&self.0, Destination, all, own(AFTER_MAIN)).await
+        add_rule(&self.0, ip.addr().into(), ip.trunc(), own(OWN_RULE - 3)).await?;
+        add_rule(&self.0, all, ip.trunc(), vec![Priority(OWN_RULE - 2), Table(PARTNER_TABLE)])
+            .await?;
+        add_rule(&self.0, all, ip.trunc(), own(OWN_RULE + 1)).await?;
+        add_rule(&self.0, all, all, own(AFTER_MAIN)).await
     }
 
     /// Lets an interface answer ARP only for its own addresses. Its port would drop other replies.

@@ -17,13 +17,16 @@ use weft_layout::router_for;
 
 use super::messages::{family_of, ignoring};
 use super::netlink::{Netlink, refused};
-use super::{InterfacePlan, PodRoute, WireError};
+use super::{InterfacePlan, PodRoute, WireError, default_destination};
 
 /// The metric of a route that every other one overrules. The interface's index is added to it.
 const LAST_RESORT: u32 = 0xffff_0000;
 
 /// The number of an interface's own routing table. The interface's index is added to it.
 const OWN_TABLE: u32 = 6_783_000;
+
+/// The table with the routes to a container's partners. No interface has the index 0.
+pub(super) const PARTNER_TABLE: u32 = OWN_TABLE;
 
 /// The priority of the rule for that table: just before the main one.
 pub(super) const OWN_RULE: u32 = 32_700;
@@ -76,7 +79,7 @@ pub(super) async fn route_by_source(
 ) -> Result<(), WireError> {
     let table = own_table(index);
     let attributes = vec![RuleAttribute::Priority(OWN_RULE), RuleAttribute::Table(table)];
-    add_rule(pod, RuleAttribute::Source, ip.addr().into(), attributes).await?;
+    add_rule(pod, ip.addr().into(), default_destination(ip.addr()), attributes).await?;
     let is_relevant = |it: &&PodRoute| {
         it.dst.addr().is_ipv4() == ip.addr().is_ipv4() && it.settings.table.is_none()
     };
@@ -94,28 +97,25 @@ pub(super) fn own_table(index: u32) -> u32 {
     OWN_TABLE.saturating_add(index)
 }
 
-/// Adds a rule for the packets whose source or destination is in a prefix.
+/// Adds a rule for the packets from one prefix to another.
 pub(super) async fn add_rule(
     pod: &Netlink,
-    end: fn(IpAddr) -> RuleAttribute,
-    prefix: IpNet,
+    from: IpNet,
+    to: IpNet,
     attributes: Vec<RuleAttribute>,
 ) -> Result<(), WireError> {
-    let (mut request, end) = (pod.handle.rule().add(), end(prefix.addr()));
+    let mut request = pod.handle.rule().add();
     let rule = request.message_mut();
     let header = &mut rule.header;
-    (header.family, header.action, header.table) =
-        (family_of(prefix.addr()), RuleAction::ToTable, 0);
-    match end {
-        RuleAttribute::Source(_) => header.src_len = prefix.prefix_len(),
-        _ => header.dst_len = prefix.prefix_len(),
-    }
-    rule.attributes = [attributes, vec![end]].concat();
+    (header.family, header.action, header.table) = (family_of(to.addr()), RuleAction::ToTable, 0);
+    (header.src_len, header.dst_len) = (from.prefix_len(), to.prefix_len());
+    let ends = vec![RuleAttribute::Source(from.addr()), RuleAttribute::Destination(to.addr())];
+    rule.attributes = [attributes, ends].concat();
     ignoring(&[Errno::EEXIST], request.execute().await)
-        .map_err(refused(format!("add a routing rule for {prefix}")))
+        .map_err(refused(format!("add a routing rule from {from} to {to}")))
 }
 
-async fn add(pod: &Netlink, index: u32, wanted: PodRoute) -> Result<(), WireError> {
+pub(super) async fn add(pod: &Netlink, index: u32, wanted: PodRoute) -> Result<(), WireError> {
     let mut message = route(&wanted, index)?;
     if wanted.via.is_some_and(|via| via.is_ipv4()) {
         message.header.flags.insert(RouteFlags::Onlink);

@@ -26,7 +26,7 @@ mod watched;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -109,6 +109,11 @@ impl Resolvers {
     /// Serves the container with an address in the namespace at `path`, as soon as that exists.
     pub(super) async fn adopt(&self, address: IpAddr, path: PathBuf) {
         sandboxes::adopt(self.0.clone(), address, path).await;
+    }
+
+    /// Delays the answers in a namespace while the result exists.
+    pub(super) fn hold(&self, path: &Path) -> Option<watch::Receiver<()>> {
+        self.0.sandboxes.hold(path)
     }
 }
 

@@ -15,7 +15,7 @@ use ipnet::IpNet;
 use socket2::Socket;
 use tokio::net::{TcpListener, TcpSocket, UdpSocket};
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
@@ -54,6 +54,9 @@ const MAX_NETWORKS: usize = 256;
 /// The time after which a name counts as unknown to Docker. It answers its own names at once, and passes on others.
 const OWN_NAME_WAIT: Duration = Duration::from_secs(1);
 
+/// The maximum time for which a query waits until the container's interfaces are set up.
+const MAX_HOLD: Duration = Duration::from_secs(2);
+
 /// The containers of this host.
 #[derive(Debug)]
 pub(super) struct Sandboxes {
@@ -73,6 +76,8 @@ type Addresses = Arc<Mutex<BTreeSet<IpAddr>>>;
 #[derive(Debug)]
 struct Entry {
     addresses: Addresses,
+    /// Queries wait while this has receivers.
+    holds: watch::Sender<()>,
     task: AbortHandle,
     /// The result of the last attempt that counts.
     state: Option<Result<Redirection, Diagnosis>>,
@@ -130,6 +135,10 @@ impl Sandboxes {
         lock(&self.entries).values().find_map(|it| it.state.as_ref()?.as_ref().err().cloned())
     }
 
+    pub(super) fn hold(&self, path: &Path) -> Option<watch::Receiver<()>> {
+        Some(lock(&self.entries).get(path)?.holds.subscribe())
+    }
+
     fn set_state(&self, path: &Path, state: Result<Redirection, Diagnosis>) {
         if let Some(entry) = lock(&self.entries).get_mut(path) {
             entry.replace(Some(state), drop);
@@ -151,7 +160,8 @@ pub(super) async fn adopt(shared: Arc<Shared>, address: IpAddr, path: PathBuf) {
         let addresses = Addresses::new(Mutex::new([address].into()));
         let serving = serve(shared.clone(), addresses.clone(), path.clone(), attempted);
         let task = shared.sandboxes.runtime.spawn(serving).abort_handle();
-        entries.insert(path, Entry { addresses, task, state: None });
+        entries
+            .insert(path, Entry { addresses, holds: watch::Sender::default(), task, state: None });
     }
     // The sender is dropped.
     let _ = attempt.await;
@@ -206,6 +216,7 @@ fn opener_ended() -> Diagnosis {
 #[derive(Debug)]
 pub(super) struct Sandbox {
     addresses: Addresses,
+    holds: watch::Sender<()>,
     /// The mesh's ranges.
     ranges: Vec<IpNet>,
     namespace: Arc<Netns>,
@@ -232,6 +243,7 @@ impl Sandbox {
         let namespace = Arc::new(Netns::open(path)?);
         let (domain, pending) = (shared.domain.to_string(), shared.sandboxes.pending.clone());
         let ranges = lock(&shared.names).ranges().to_vec();
+        let holds = lock(&shared.sandboxes.entries).get(path).map(|it| it.holds.clone());
         let entered = spawn_blocking(move || {
             let listen = |kind| {
                 let socket = opener.open(&namespace, kind)?;
@@ -250,6 +262,7 @@ impl Sandbox {
             )?;
             let sandbox = Self {
                 addresses,
+                holds: holds.unwrap_or_default(),
                 ranges,
                 namespace,
                 opener,
@@ -268,6 +281,11 @@ impl Sandbox {
             TcpListener::from_std(tcp.into())?,
             redirection,
         ))
+    }
+
+    /// Waits until a connection of the container would take the right interface.
+    pub(super) async fn await_interfaces(&self) {
+        let _ = timeout(MAX_HOLD, self.holds.closed()).await;
     }
 
     /// Returns an address of the container in the mesh. All have the same networks.

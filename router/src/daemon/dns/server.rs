@@ -164,6 +164,9 @@ pub(super) async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>) {
             }
         };
         while forwarded.try_join_next().is_some() {}
+        if let Place::Container(sandbox) = &server.place {
+            sandbox.await_interfaces().await;
+        }
         let Some(client) = server.admit(from.ip()) else {
             continue;
         };
