@@ -103,6 +103,8 @@ pub(crate) struct Endpoint {
     pub(crate) ipv4: String,
     #[serde(rename = "IPv6Address", default)]
     pub(crate) ipv6: String,
+    #[serde(rename = "MacAddress", default)]
+    pub(crate) mac: String,
 }
 
 /// A container in a list.
@@ -217,6 +219,8 @@ pub(crate) struct NetworkSettings {
 pub(crate) struct EndpointSettings {
     #[serde(rename = "EndpointID", default)]
     pub(crate) endpoint: String,
+    #[serde(rename = "MacAddress", default)]
+    pub(crate) mac: String,
     #[serde(rename = "Aliases", default, deserialize_with = "or_default")]
     pub(crate) aliases: Vec<String>,
 }

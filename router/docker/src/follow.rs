@@ -79,6 +79,11 @@ impl Driver {
             let mut endpoints = settings.networks.values();
             let own = endpoints.find(|it| endpoint_of(attachment) == Some(short_id(&it.endpoint)));
             let Some(own) = own else { continue };
+            if own.mac != attachment.mac
+                && let Some((_, container)) = self.enter(&settings.sandbox_key).await?
+            {
+                container.correct_mac(attachment).await?;
+            }
             self.answer_queries(attachment, &settings.sandbox_key).await;
             let host_names = [short_id(&attachment.container), &config.hostname];
             let state = ContainerState {

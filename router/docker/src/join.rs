@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use ipnet::IpNet;
 use serde_json::json;
 use weft_api::attach::{AttachRequest, Attachment, Outbound};
@@ -107,10 +108,12 @@ impl Driver {
             // Docker would otherwise add an interface that no policy covers.
             "DisableGatewayService": true,
         });
+        let held =
+            self.host.hold_queries(&call.sandbox).filter(|_| endpoint.mac != reply.attachment.mac);
         if !others.is_empty() {
             self.make_room(reply.attachment.clone(), call.sandbox).await?;
         }
-        self.backlog.spawn(self.clone().refresh(reply.attachment.container));
+        self.backlog.spawn(self.clone().refresh(reply.attachment.container).map(|()| drop(held)));
         Ok(joined)
     }
 

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use weft_api::attach::Attachment;
 use weft_api::container::{ISOLATE, Membership};
-use weft_layout::mac_for;
+use weft_layout::{Mac, mac_for};
 
 use crate::join::{endpoint_of, short_id};
 use crate::{DRIVER, Driver, Outcome, or_default, refuse};
@@ -112,7 +112,8 @@ pub(crate) fn create_endpoint(call: &EndpointCall) -> Outcome {
     };
     match mac.as_str() {
         "" => Ok(json!({"Interface": {"MacAddress": own}})),
-        given if given == own => Ok(json!({})),
+        // Updaters pass on the one of the former container. Docker sets it, and the driver corrects it after the start.
+        given if given.parse().ok().and_then(Mac::pod_ipv4).is_some() => Ok(json!({})),
         _ => refuse(format!(
             "cannot set the MAC address {mac}, because it follows from the IP address: remove --mac-address"
         )),

@@ -21,6 +21,7 @@ mod error;
 pub mod fault;
 mod further;
 mod loopback;
+mod mac;
 pub mod messages;
 mod namespace;
 mod netlink;
