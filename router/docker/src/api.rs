@@ -223,6 +223,19 @@ pub(crate) struct EndpointSettings {
     pub(crate) mac: String,
     #[serde(rename = "Aliases", default, deserialize_with = "or_default")]
     pub(crate) aliases: Vec<String>,
+    #[serde(rename = "DriverOpts", default, deserialize_with = "or_default")]
+    options: BTreeMap<String, IgnoredAny>,
+    #[serde(rename = "IPAMConfig", default)]
+    addresses: serde_json::Value,
+}
+
+impl EndpointSettings {
+    /// Returns its options that have no effect. Docker itself applies only the sysctls.
+    pub(crate) fn ignored(&self) -> impl Iterator<Item = &str> {
+        let options = self.options.keys().map(String::as_str);
+        let link_local = self.addresses.pointer("/LinkLocalIPs/0").map(|_| "--link-local-ip");
+        options.filter(|it| *it != "com.docker.network.endpoint.sysctls").chain(link_local)
+    }
 }
 
 /// A subscription to the changes of names and health.

@@ -7,11 +7,11 @@ use tokio::task::AbortHandle;
 use tracing::debug;
 use weft_api::attach::{Attachment, ChangeRequest};
 use weft_api::container::ContainerState;
-use weft_api::diagnosis::Diagnosis;
-use weft_api::problem::Code;
+use weft_api::diagnosis::{Diagnosis, few};
+use weft_api::problem::{Code, Problem};
 use weft_layout::host_ifname;
 
-use crate::api::Details;
+use crate::api::{Details, EndpointSettings};
 use crate::join::{endpoint_of, is_further, short_id};
 use crate::{Driver, Outcome};
 
@@ -30,6 +30,15 @@ impl Follower {
         let task = self.task.lock().unwrap_or_else(PoisonError::into_inner).take();
         task.iter().for_each(AbortHandle::abort);
     }
+}
+
+/// Returns a warning if options of an endpoint have no effect.
+fn ignored(pod: &Attachment, settings: &EndpointSettings) -> Option<Problem> {
+    let options = Vec::from_iter(settings.ignored());
+    let cause =
+        format!("{} has options that do not work on Weft: {}", pod.full_name(), few(&options));
+    let diagnosis = Diagnosis::new(cause).advise("create the container without them");
+    (!options.is_empty()).then(|| Code::InvalidPod.with(diagnosis))
 }
 
 impl Driver {
@@ -84,6 +93,8 @@ impl Driver {
             {
                 container.correct_mac(attachment).await?;
             }
+            self.backlog
+                .report(&format!("{} options", attachment.ifname), ignored(attachment, own));
             self.answer_queries(attachment, &settings.sandbox_key).await;
             let host_names = [short_id(&attachment.container), &config.hostname];
             let state = ContainerState {

@@ -161,7 +161,9 @@ impl Driver {
         }
         weft_wiring::detach(&container, &ifname).await?;
         self.daemon.detach(&AttachmentQuery::of(&container, &ifname)).await?;
-        [container, ifname].iter().for_each(|about| self.backlog.report(about, None));
+        [container, format!("{ifname} options"), ifname]
+            .iter()
+            .for_each(|about| self.backlog.report(about, None));
         Ok(())
     }
 }
