@@ -13,6 +13,9 @@ pub const RESERVED: &str = "weft:reserved:";
 /// The label with the project of Compose, which is the container's namespace.
 pub const PROJECT_LABEL: &str = "com.docker.compose.project";
 
+/// The label of a container whose name is meant to exist on several hosts.
+pub const REPLICA_LABEL: &str = "weft.internal/replica";
+
 /// The entry of [`Profile::unmapped_labels`] for a container whose labels are unknown.
 pub const ALL_LABELS: &str = "*";
 

@@ -192,6 +192,8 @@ codes! {
     NetworksDiffer = "networks-differ",
     /// Containers of several networks reach each other, because these lack the option `isolate`.
     OpenNetworks = "open-networks",
+/// Containers on two hosts have the same name in one network.
+SameContainer = "same-container",
     /// A published port is not reserved, or does not answer over IPv6.
     PublishedPort = "published-port",
     /// A policy cannot be read, or is not in force here.

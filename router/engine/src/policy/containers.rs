@@ -1,10 +1,11 @@
 //! Finds the containers whose networks or labels do not mean what their owners expect.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use ipnet::IpNet;
 use weft_api::attach::{AttachRequest, Attachment};
-use weft_api::container::{self, ALL_LABELS, Membership, PROJECT_LABEL, Runtime};
+use weft_api::container::{self, ALL_LABELS, Membership, PROJECT_LABEL, REPLICA_LABEL, Runtime};
 use weft_api::diagnosis::{Diagnosis, few};
 use weft_api::error::ErrorBody;
 use weft_api::problem::{Code, Problem};
@@ -102,6 +103,7 @@ impl Policy {
         let (cluster, own): (_, Vec<_>) = (&self.ordered.cluster, own.collect());
         let mut all: Vec<_> = Code::NetworksDiffer.each(differences(cluster, node)).collect();
         all.extend(Code::OpenNetworks.each(unseparated(cluster, &own)));
+        all.extend(Code::SameContainer.each(twins(cluster, node)));
         let lost = own.iter().flat_map(|pod| [lost_name(pod), lost_label(cluster, pod)]).flatten();
         all.extend(Code::InvalidPod.each(lost.take(MAX_WARNINGS)));
         all
@@ -144,6 +146,31 @@ fn unseparated(cluster: &Cluster, own: &[&Attachment]) -> Option<Diagnosis> {
             .advise("create them with `-o isolate=true`, which `weft compose` does for a project")
             .advise("create them with `-o isolate=false` if that is intended")
     })
+}
+
+/// Returns a warning for each container of this node whose name another node has in the same network.
+fn twins(cluster: &Cluster, node: &Node) -> Vec<Diagnosis> {
+    fn names(pod: &Pod) -> impl Iterator<Item = (&str, &str)> {
+        let is_single = !pod.aliases.is_empty() && !pod.labels.contains_key(REPLICA_LABEL);
+        own_networks(pod)
+            .filter(move |_| is_single)
+            .map(|(network, _)| (pod.name.as_str(), network))
+    }
+    let own: BTreeSet<_> = cluster.pods.iter().flat_map(|pod| names(pod)).collect();
+    let others = cluster.others.iter().flat_map(|it| it.iter()).take_while(|_| !own.is_empty());
+    let found: BTreeMap<_, _> = others
+        .filter(|pod| names(pod).any(|it| own.contains(&it)))
+        .map(|it| (&it.name, it))
+        .collect();
+    let warning = |(name, other): (_, &Arc<Pod>)| {
+        Diagnosis::new(format!(
+            "the container {name} runs here and as {}, so its names lead to both",
+            describe(other, node)
+        ))
+        .advise("remove or rename one of them")
+        .advise(format!("if they are replicas, give them the label {REPLICA_LABEL}"))
+    };
+    found.into_iter().take(MAX_WARNINGS).map(warning).collect()
 }
 
 fn lost_name(pod: &Attachment) -> Option<Diagnosis> {

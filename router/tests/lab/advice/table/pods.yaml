@@ -59,6 +59,13 @@
     container a 'ifname: "eth1", network: "docker:n", networks: [{name: "n", isolation: "isolated"}]'
   tidy: uncontainer a
 
+- code: same-container
+  stage: shared
+  provoke: |
+    for host in 1 2; do on $host container a 'pod: "a", networks: [{name: "n"}], description: {}'; done
+  follow: [{says: give them the label, do: weft label a weft.internal/replica=true}]
+  tidy: uncontainer a; on 1 uncontainer a
+
 - code: networks-differ
   stage: shared
   provoke: pod a --network back; on 1 pod b --internal-network back
