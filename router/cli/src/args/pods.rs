@@ -77,6 +77,9 @@ pub(crate) struct AttachArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct ComposeArgs {
+    /// Services that run on this host [default: all]
+    #[arg(value_name = "SERVICE")]
+    pub(crate) services: Vec<String>,
     /// File of the project, as for `docker compose`; repeatable [default: those in the current directory]
     #[arg(short, long = "file", value_name = "FILE")]
     pub(crate) files: Vec<PathBuf>,

@@ -54,11 +54,10 @@ impl Override {
         for (name, service) in &project.services {
             changes.forget_addresses(name, service, &lost);
         }
-        changes.note_placement(project);
         changes
     }
 
-    fn set(&mut self, path: &[&str], value: impl ToString) {
+    pub(super) fn set(&mut self, path: &[&str], value: impl ToString) {
         self.values.insert(path.iter().map(|it| (*it).to_owned()).collect(), value.to_string());
     }
 
@@ -231,39 +230,6 @@ impl Override {
         }
         if service.ports.iter().any(|it| it.published.is_null() || it.published == "") {
             self.notes.push(format!("`weft ps` shows the ports that {name} gets on the host; `docker compose port` cannot"));
-        }
-    }
-
-    /// Notes what limits the split of the services between hosts.
-    fn note_placement(&mut self, project: &Project) {
-        let mut volumes = BTreeMap::<&str, BTreeSet<&str>>::new();
-        for (name, service) in &project.services {
-            if ["host", "bridge"].contains(&service.network_mode.as_str()) {
-                self.notes.push(format!(
-                    "{name} has `network_mode: {}`, so it stays outside the mesh",
-                    service.network_mode
-                ));
-            }
-            let partner = service.network_mode.split_once(':').map(|(_, partner)| partner);
-            for partner in
-                partner.into_iter().chain(service.volumes_from.iter().map(String::as_str))
-            {
-                self.notes.push(format!("{name} must run on the same host as {partner}"));
-            }
-            for volume in
-                service.volumes.iter().filter(|it| it.kind == "volume" && !it.source.is_empty())
-            {
-                volumes.entry(&volume.source).or_default().insert(name);
-            }
-        }
-        for (volume, users) in volumes.iter().filter(|(_, users)| users.len() > 1) {
-            self.notes.push(format!(
-                "{} share the volume {volume}, which each host has for itself",
-                users.iter().join(", ")
-            ));
-        }
-        if project.services.values().any(|it| !it.depends_on.is_empty() || !it.links.is_empty()) {
-            self.notes.push("start the services of each host with `up --no-deps`, or Compose starts a second copy of those that they depend on".into());
         }
     }
 }

@@ -4,9 +4,11 @@
 //! |---|---|
 //! | `project` | the project as Compose reports it |
 //! | `changes` | the changes that it needs, and notes about what cannot be carried over |
+//! | `placement` | the services that run on this host |
 //! | `traefik` | the labels from which Traefik learns the ports |
 
 mod changes;
+mod placement;
 mod project;
 #[cfg(test)]
 mod tests;
@@ -23,7 +25,7 @@ use changes::Override;
 use project::Project;
 
 /// The beginning of the output. It is a valid file by itself.
-const HEAD: &str = "# Moves this project to Weft. Print it again after a change of networks, links or ports.\nx-printed-by: weft compose\n";
+const HEAD: &str = "# Moves this project to Weft. Print it again after a change of services, networks, links or ports.\nx-printed-by: weft compose\n";
 
 pub(super) fn compose(client: &Client, args: &ComposeArgs) -> Result<(), Failure> {
     // If the output is the project's override file, the shell has just emptied it, and Compose refuses an empty file.
@@ -36,7 +38,12 @@ pub(super) fn compose(client: &Client, args: &ComposeArgs) -> Result<(), Failure
             call(client.status())?.ipam.ranges.iter().flat_map(|it| it.parse::<ipnet::IpNet>()),
         );
     }
-    let changes = Override::new(&project, &ranges, &exposed_by_image);
+    let mut changes = Override::new(&project, &ranges, &exposed_by_image);
+    if let Err(why) = changes.place(&project, &args.services) {
+        // With an empty override, Compose would start all services, on bridges.
+        output::print(if is_file { "weft-compose-has-failed: run it again\n" } else { "" })?;
+        return Err(Failure::Failed(why));
+    }
     output::print(&format!("{}{changes}", if is_file { "" } else { HEAD }))?;
     if !std::io::stdout().is_terminal() {
         changes.notes.iter().for_each(|note| output::eprint_lines(&format!("note: {note}\n")));

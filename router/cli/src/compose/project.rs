@@ -72,6 +72,13 @@ pub(super) struct Service {
     pub(super) rest: BTreeMap<String, Value>,
 }
 
+impl Service {
+    pub(super) fn replicas(&self) -> u64 {
+        let number = self.rest.get("scale").or_else(|| self.rest.get("deploy")?.get("replicas"));
+        number.and_then(Value::as_u64).unwrap_or(1)
+    }
+}
+
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Endpoint {
@@ -104,4 +111,5 @@ pub(super) struct Volume {
     #[serde(rename = "type")]
     pub(super) kind: String,
     pub(super) source: String,
+    pub(super) read_only: bool,
 }

@@ -3,12 +3,17 @@ use serde_json::{Value, json};
 use super::*;
 
 /// Returns the override of a project in a mesh with the default range. Only the image `app` is there.
-fn printed(mut project: Value) -> String {
+fn printed(project: Value) -> String {
+    placed(project, &[]).unwrap()
+}
+
+fn placed(mut project: Value, here: &[String]) -> Result<String, String> {
     project["name"] = json!("my_shop");
     let image_ports =
         |image: &str| (image == "app").then(|| vec!["8080/tcp".into(), "53/udp".into()]);
     let project = serde_json::from_value(project).unwrap();
-    Override::new(&project, &["10.32.0.0/12".parse().unwrap()], &image_ports).to_string()
+    let mut changes = Override::new(&project, &["10.32.0.0/12".parse().unwrap()], &image_ports);
+    changes.place(&project, here).map(|()| changes.to_string())
 }
 
 #[test]
@@ -41,6 +46,7 @@ fn addresses_outside_the_mesh_are_removed_and_named() {
 # Note: unbound loses the fixed address 172.22.1.25, which is outside the mesh: use its name instead
 # Note: 123 no longer asks unbound for names, because `dns` needs a fixed address
 # Note: 123 still has 172.22.1.25 in `environment`: write unbound there
+# Note: every host with this file runs all services: to split them, name those of each host as arguments
 networks:
   back:
     driver: weft
@@ -77,7 +83,6 @@ fn links_become_aliases_and_limits_of_placement_are_named() {
         "  db:\n    networks:\n      default:\n        aliases: !override [\"pg\",\"sql\"]\n",
         "sidecar must run on the same host as web",
         "db, web share the volume data",
-        "`up --no-deps`",
     ] {
         assert!(text.contains(part), "{part} is not in {text}");
     }
@@ -116,5 +121,44 @@ fn traefik_gets_the_port_that_it_would_find_on_a_bridge() {
             text.contains(&expected) && text.contains("traefik") != expected.is_empty(),
             "{expected}: {text}"
         );
+    }
+}
+
+#[test]
+fn services_of_other_hosts_are_neither_started_nor_awaited() {
+    let project = json!({"services": {
+        "web": {"depends_on": {"db": {}, "cache": {"required": true}}, "links": ["db:sql"], "scale": 2},
+        "db": {}, "cache": {}, "sidecar": {"pid": "service:db"},
+    }});
+    let place = |here: [&str; 2]| placed(project.clone(), &here.map(String::from));
+    let expected = r#"# Note: sidecar must run on the same host as db
+services:
+  db:
+    profiles: !override [weft-elsewhere]
+  sidecar:
+    profiles: !override [weft-elsewhere]
+  web:
+    depends_on: !override {"cache":{"required":true}}
+    labels:
+      "weft.internal/replica": "true"
+    links: !override []
+"#;
+    assert_eq!(place(["web", "cache"]).unwrap(), expected);
+    assert!(place(["web", "sidecar"]).unwrap_err().contains("same host as db"));
+    assert!(place(["web", "bd"]).unwrap_err().contains("choose among cache, db"));
+}
+
+#[test]
+fn folders_that_carry_data_between_services_are_noted() {
+    for (one, other, read_only, is_noted) in [
+        ("/srv/up", "/srv/up", false, true),
+        ("/srv/up", "/srv/up/new", false, true),
+        ("/srv/up", "/srv/uploads", false, false),
+        ("/srv/up", "/srv/up", true, false),
+        ("/etc/localtime", "/etc/localtime", false, false),
+    ] {
+        let with = |source| json!({"volumes": [{"type": "bind", "source": source, "read_only": read_only}]});
+        let text = printed(json!({"services": {"a": with(one), "b": with(other)}}));
+        assert_eq!(text.contains("a, b share the path"), is_noted, "{one} {other}");
     }
 }

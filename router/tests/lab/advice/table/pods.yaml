@@ -209,7 +209,7 @@
     - {run: 1, do: 'grep -oP ''\d+(?=:80/tcp)'' <<<$OUTPUT >$LAB/port'}
   then: on 3 curl -fsS --noproxy 10.99.0.1 http://10.99.0.1:$(<$LAB/port)/hostname
 
-- text: start the services of each host
+- text: every host with this file
   slow: true
   stage: bare
   host: 1
@@ -217,5 +217,7 @@
     boot_docker
     booted tee compose.yaml <<<'services: {db: &any {image: busybox, command: httpd -f}, web: {<<: *any, depends_on: [db]}}'
   command: *compose
-  follow: [{says: with `up --no-deps`, do: docker compose up --no-deps -d web}]
+  follow:
+    - says: name those of each host
+      do: booted sh -c 'weft compose web >compose.override.yaml'; docker compose up -d
   then: on 2 weft dns list | grep web; [[ $(docker compose ps --all --services) == web ]]
