@@ -2,6 +2,7 @@
 
 mod application;
 mod docker;
+mod firewalls;
 mod footprint;
 mod networks;
 mod oracle;
