@@ -17,7 +17,9 @@ mod traefik;
 use std::io::IsTerminal;
 use std::process::{Command, Stdio};
 
+use ipnet::IpNet;
 use weft_client::Client;
+use weft_docker::Docker;
 
 use super::args::ComposeArgs;
 use super::{Failure, call, output};
@@ -31,12 +33,15 @@ pub(super) fn compose(client: &Client, args: &ComposeArgs) -> Result<(), Failure
     // If the output is the project's override file, the shell has just emptied it, and Compose refuses an empty file.
     let is_file = std::fs::metadata("/dev/stdout").is_ok_and(|it| it.is_file());
     output::print(if is_file { HEAD } else { "" })?;
-    let project = read_project(args)?;
-    let mut ranges = Vec::new();
-    if changes::needs_ranges(&project) {
-        ranges.extend(
-            call(client.status())?.ipam.ranges.iter().flat_map(|it| it.parse::<ipnet::IpNet>()),
-        );
+    let mut project = read_project(args)?;
+    let status = call(client.status());
+    let status = if changes::needs_ranges(&project) { Some(status?) } else { status.ok() };
+    let ranges: Vec<IpNet> =
+        status.iter().flat_map(|it| &it.ipam.ranges).flat_map(|it| it.parse()).collect();
+    if let Some(range) = ranges.iter().find(|it| it.addr().is_ipv4())
+        && !call(async { Ok(Docker::from_env().accepts_routed_subnet().await) })?
+    {
+        project.networks.values_mut().for_each(|it| it.ipam.name_range(*range));
     }
     let mut changes = Override::new(&project, &ranges, &exposed_by_image);
     if let Err(why) = changes.place(&project, &args.services) {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -41,6 +42,20 @@ impl Network {
 #[serde(default)]
 pub(super) struct Ipam {
     pub(super) config: Vec<Pool>,
+}
+
+impl Ipam {
+    /// Adds a range of the mesh as a subnet, unless a part of it is one.
+    pub(super) fn name_range(&mut self, range: IpNet) {
+        if !self
+            .config
+            .iter()
+            .flat_map(|it| it.subnet.parse::<IpNet>())
+            .any(|it| range.contains(&it))
+        {
+            self.config.push(Pool { subnet: range.to_string(), ..Pool::default() });
+        }
+    }
 }
 
 #[derive(Debug, Default, Deserialize)]
