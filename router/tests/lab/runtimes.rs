@@ -44,6 +44,18 @@ impl Machines {
         self.sh(host, &format!("weft ps --json | jq -er '.[] | select(.pod == \"{container}\") | .ips[0] | split(\"/\")[0]'"))
     }
 
+    /// Replaces a container by one of a name, as Watchtower does: from all that `inspect` reports, except its ID.
+    fn recreate(&self, host: usize, old: &str, new: &str) {
+        let script = format!(
+            "docker inspect {old} | jq '.[0] | .Id[:12] as $id | del(.. | select(. == $id))
+                | .Config + {{HostConfig, NetworkingConfig: {{EndpointsConfig: .NetworkSettings.Networks}}}}' >/run/body
+            docker rm -f {old}
+            curl -sS --unix-socket /run/docker.sock --json @/run/body localhost/containers/create?name={new}
+            docker start {new}"
+ );
+        self.sh(host, &script);
+    }
+
     /// Applies a policy in the namespace `default` on the first host, and waits until that enforces it.
     fn apply(&self, name: &str, spec: &str) {
         let manifest = format!(

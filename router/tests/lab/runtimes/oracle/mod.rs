@@ -5,14 +5,17 @@
 //! |---|---|
 //! | `scene` | generates the projects |
 //! | `survey` | asks the containers |
+//! | `partners` | what they see of each other, and their open connections |
 //! | `podman` | starts the services of the second host with Podman |
 
+mod partners;
 mod podman;
 mod scene;
 mod survey;
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 use weft_lab::Nat;
@@ -27,6 +30,9 @@ use survey::Table;
 /// The seeds that every run plays. Together they have each feature.
 const FIXED_SEEDS: [u64; 3] = [0, 1, 2];
 
+/// The kinds of questions to which a fixed scene must have answers.
+const KINDS: [&str; 5] = [":fetch=", ":source=", ":subnet=", ":route=", ":open="];
+
 /// The hosts on which one copy of a scene runs.
 struct Site<'a> {
     machines: &'a Machines,
@@ -35,6 +41,7 @@ struct Site<'a> {
     outsider: usize,
     /// Whether host 2 runs Podman.
     has_podman: bool,
+    has_docker_26: bool,
 }
 
 impl Site<'_> {
@@ -53,6 +60,9 @@ impl Site<'_> {
             let driver = match runtime {
                 _ if !self.is_weft() => "",
                 "podman" => "-d weft -o isolate=true",
+                _ if self.has_docker_26 => {
+                    "-d weft --ipam-driver weft -o isolate=true --subnet 10.32.0.0/12"
+                }
                 _ => "-d weft --ipam-driver weft -o isolate=true",
             };
             for network in scene.external_networks() {
@@ -63,15 +73,12 @@ impl Site<'_> {
                 let own: Vec<_> = own.map(|(name, _)| name.as_str()).collect();
                 self.machines.sh(host, "rm -rf /run/project; mkdir /run/project");
                 self.machines.put(host, "/run/project/compose.yaml", &project.to_string());
-                let moved =
-                    if self.is_weft() { "weft compose >compose.override.yaml;" } else { "" };
+                let moved = format!("weft compose {} >compose.override.yaml;", own.join(" "));
+                let moved = if self.is_weft() { &moved } else { "" };
                 let script = match runtime {
                     _ if own.is_empty() => continue,
                     "podman" => podman::script(project, &own),
-                    _ => format!(
-                        "cd /run/project; {moved} docker compose up -d --no-deps {}",
-                        own.join(" ")
-                    ),
+                    _ => format!("cd /run/project; {moved} docker compose up -d"),
                 };
                 self.machines.sh(host, &script);
             }
@@ -82,7 +89,11 @@ impl Site<'_> {
         let all = self.containers();
         for (container, arguments) in changes {
             let host = all.iter().find(|it| it.name == *container).expect("it runs").host;
-            self.machines.sh(host, &format!("{} {arguments}", self.runtime(host)));
+            if arguments.starts_with("recreate") {
+                self.machines.recreate(host, container, container);
+            } else {
+                self.machines.sh(host, &format!("{} {arguments}", self.runtime(host)));
+            }
         }
     }
 
@@ -99,8 +110,8 @@ impl Site<'_> {
     }
 }
 
-/// The two sites: the bridges, and Weft.
-struct Sites<'a>([Site<'a>; 2]);
+/// The two sites: the bridges, and Weft. The number is that of the most [`KINDS`] with answers.
+struct Sites<'a>([Site<'a>; 2], AtomicUsize);
 
 impl Sites<'_> {
     fn on_both<T: Send>(&self, work: impl Fn(&Site<'_>) -> T + Sync) -> [T; 2] {
@@ -114,6 +125,7 @@ impl Sites<'_> {
     /// but Weft must never give one that the bridges do not.
     fn compare(&self) -> usize {
         let [bridges, weft] = &self.0;
+        self.on_both(|site| site.start_servers());
         weft.hosts.iter().for_each(|host| drop(weft.machines.sh(*host, "weft wait")));
         let (names, mut seen) =
             (survey::names(&bridges.containers()), [Table::new(), Table::new()]);
@@ -130,10 +142,9 @@ impl Sites<'_> {
         }
         let surplus = &seen[1] - &seen[0];
         Promise::Isolation.check(|| assert!(surplus.is_empty(), "only on Weft: {surplus:?}"));
-        assert!(
-            seen[0].iter().any(|(question, _)| question.contains(":fetch=")),
-            "no container reaches any: {seen:?}"
-        );
+        let is_answered = |kind: &&str| seen[0].iter().any(|(question, _)| question.contains(kind));
+        assert!(is_answered(&":fetch="), "no container reaches any: {seen:?}");
+        self.1.fetch_max(KINDS.into_iter().filter(is_answered).count(), Ordering::Relaxed);
         count
     }
 
@@ -146,6 +157,7 @@ impl Sites<'_> {
             |(_, it): &&(String, String)| !self.0[1].has_podman || it.starts_with("restart");
         let changes: Vec<_> = scene.changes.iter().filter(is_told).cloned().collect();
         if !changes.is_empty() {
+            self.on_both(|site| site.open_connections());
             self.on_both(|site| site.change(&changes));
             count += self.compare();
         }
@@ -175,13 +187,20 @@ fn deny_all_names(machines: &Machines) {
     (1..=3).for_each(|host| drop(machines.sh(host, &script)));
 }
 
-/// Plays scenes on machines with this system. Goes on after a failure, so that one run shows all.
-fn play(system: &str, has_podman: bool, scenes: &[Scene]) {
+/// Plays scenes on machines with this system. Goes on after a failure, so that one run shows all. Returns the number in [`Sites`].
+fn play(system: &str, has_podman: bool, scenes: &[Scene]) -> usize {
     let machines = &Machines::with_runtimes(system, &[Nat::None; 3]);
     deny_all_names(machines);
     install(machines, 2, "");
-    let site = |hosts, outsider| Site { machines, hosts, outsider, has_podman };
-    let (sites, mut failed) = (Sites([site(&[3], 1), site(&[1, 2], 3)]), Vec::new());
+    let site = |hosts, outsider| Site {
+        machines,
+        hosts,
+        outsider,
+        has_podman,
+        has_docker_26: system == "containers",
+    };
+    let (sites, mut failed) =
+        (Sites([site(&[3], 1), site(&[1, 2], 3)], AtomicUsize::new(0)), Vec::new());
     for scene in scenes {
         match catch_unwind(AssertUnwindSafe(|| sites.play(scene))) {
             Ok(count) => println!("{}: {count} answers agree", scene.title),
@@ -200,6 +219,7 @@ fn play(system: &str, has_podman: bool, scenes: &[Scene]) {
     }
     assert!(failed.is_empty(), "{} of {} scenes differ: {failed:?}", failed.len(), scenes.len());
     (1..=2).for_each(|host| machines.await_nothing_left(host));
+    sites.1.into_inner()
 }
 
 /// Returns the scenes of the long tier: the files in `WEFT_COMPOSE_DIR`, or `WEFT_COMPOSE_COUNT` seeds from `WEFT_COMPOSE_SEED` on.
@@ -219,7 +239,7 @@ fn new_scenes(count: u64) -> Vec<Scene> {
 
 #[test]
 fn fixed_projects_agree_with_the_bridges() {
-    play("newer-docker", false, &FIXED_SEEDS.map(Scene::generate));
+    assert_eq!(play("newer-docker", false, &FIXED_SEEDS.map(Scene::generate)), KINDS.len());
 }
 
 #[test]

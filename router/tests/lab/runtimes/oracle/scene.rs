@@ -15,7 +15,7 @@ pub(super) struct Scene {
     pub(super) title: String,
     /// The files as `docker compose config` prints them. Each container serves HTTP at port 80.
     pub(super) projects: Vec<Value>,
-    /// The arguments of commands of Docker, each with the container that it changes.
+    /// The arguments of commands of Docker, or `recreate`, each with the container that it changes.
     pub(super) changes: Vec<(String, String)>,
     /// The host, 1 or 2, of each service of each project.
     pub(super) places: Vec<BTreeMap<String, usize>>,
@@ -86,11 +86,10 @@ impl Scene {
         if own.len() + changes.len() > 1 && dice.percent(70) {
             changes.push(format!("network disconnect {} {container}", dice.pick(&own)));
         }
-        changes.extend(
-            dice.percent(30)
-                .then(|| format!("restart {container}"))
-                .filter(|_| entries(&of["services"]).all(|(_, it)| partner(it) != Some(name))),
-        );
+        for verb in ["recreate", "restart"] {
+            let is_alone = entries(&of["services"]).all(|(_, it)| partner(it) != Some(name));
+            changes.extend((dice.percent(35) && is_alone).then(|| format!("{verb} {container}")));
+        }
         changes.extend(dice.percent(30).then(|| format!("rename {container} renamed")));
         let changes = changes.into_iter().map(|it| (container.clone(), it)).collect();
         Self { title: format!("seed {seed}"), projects, changes, places }
@@ -174,7 +173,7 @@ pub(super) fn features(scenes: &[Scene]) -> BTreeSet<&'static str> {
 }
 
 /// The features of generated scenes.
-pub(super) const FEATURES: [&str; 13] = [
+pub(super) const FEATURES: [&str; 14] = [
     "connect",
     "container_name",
     "deploy",
@@ -186,6 +185,7 @@ pub(super) const FEATURES: [&str; 13] = [
     "mixed",
     "network_mode",
     "ports",
+    "recreate",
     "rename",
     "restart",
 ];

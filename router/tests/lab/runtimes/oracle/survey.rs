@@ -43,7 +43,7 @@ impl Container {
         entries(&self.details["NetworkSettings"]["Networks"]).filter(|_| self.partner().is_none())
     }
 
-    fn addresses(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub(super) fn addresses(&self) -> impl Iterator<Item = (&str, &str)> {
         let all = self.networks().filter_map(|(name, it)| Some((name, it["IPAddress"].as_str()?)));
         all.filter(|(_, address)| !address.is_empty())
     }
@@ -100,14 +100,20 @@ impl Site<'_> {
         let addresses = all.iter().flat_map(|of| {
             of.addresses().map(move |(net, ip)| (ip, format!("{} in {net}", of.name)))
         });
-        let (owners, mut table) = (addresses.collect::<BTreeMap<_, _>>(), Table::new());
+        let (owners, mut table) = (addresses.collect::<BTreeMap<_, _>>(), self.subnets(&all));
         let ports = all.iter().flat_map(|of| {
             of.ports().map(|port| format!("fetch port={port} 10.99.0.{}:{port}", of.host))
         });
         let ports: Vec<_> = ports.collect();
         let clients = all.iter().map(|it| {
             let shell = format!("{} exec -i {} sh", self.runtime(it.host), it.name);
-            (it.name.as_str(), it.host, shell, [ports.clone(), questions(it, &all, names)].concat())
+            (
+                it.name.as_str(),
+                it.host,
+                shell,
+                [ports.clone(), questions(it, &all, names), self.partner_questions(it, &all)]
+                    .concat(),
+            )
         });
         let clients: Vec<_> = clients
             .chain([("outside", self.outsider, "busybox sh".into(), ports.clone())])
@@ -116,7 +122,8 @@ impl Site<'_> {
         let said = thread::scope(|scope| {
             let ask = |(_, host, shell, questions): &(&str, usize, String, Vec<String>)| {
                 let script = format!(
-                    "{shell} 2>/dev/null <<'END'\n{FUNCTIONS}{}\nwait\nEND",
+                    "{shell} 2>/dev/null <<'END'\n{FUNCTIONS}{}{}\nwait\nEND",
+                    super::partners::FUNCTIONS,
                     questions.join("\n")
                 );
                 let host = *host;
