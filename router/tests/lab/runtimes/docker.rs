@@ -15,7 +15,7 @@ const SERVER: &str = "--stop-signal KILL busybox httpd -f -h /etc";
 fn docker_behaves_as_its_users_expect() {
     let machines = mesh(&[Nat::None; 2], r#"ipalloc-range = ["10.32.0.0/12", "fd00:77::/48"]"#);
     // The host has a route to the mesh's range now, for which Docker would reject the pool.
-    machines.sh(1, &format!("weft expose; weft hide --keep-address; {CREATE} weft; weft check | grep 'docker .*uses Weft on weft'"));
+    machines.sh(1, &format!("weft expose; weft hide --keep-address; {CREATE} weft; weft check | grep 'uses Weft on weft, but reports the subnet 0.0.0.0/0'"));
     machines.sh(2, &format!("{CREATE} weft"));
     for part in [addresses, ports, labels, names, resolver, bad_input, failures, live_restore] {
         part(&machines);

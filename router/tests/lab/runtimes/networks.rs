@@ -13,7 +13,9 @@ const SERVER: &str = "--stop-signal KILL busybox httpd -f -h /etc";
 fn isolated_networks_keep_their_promises() {
     let machines = Machines::with_runtimes("newer-docker", &[Nat::None; 2]);
     install(&machines, 2, "");
-    for part in [health, policies, disagreement, ports, live_restore] {
+    for part in
+        [health, readiness, subnets, sidecar, copies, policies, disagreement, ports, live_restore]
+    {
         for host in [1, 2] {
             machines
                 .sh(host, &format!("for it in front back; do {CREATE} -o isolate=true $it; done"));
@@ -61,6 +63,81 @@ fn health(machines: &Machines) {
     await_web(&["one", "two"]);
     machines.sh(1, "docker exec one rm /tmp/sick");
     await_web(&["one"]);
+}
+
+fn readiness(machines: &Machines) {
+    machines.serve(1, "old", "--network back --network-alias web");
+    machines.serve(2, "client", "--network back");
+    // The first process of a container ignores the signal with which a stop begins.
+    let new = "docker run -d --name new --network back --network-alias web --health-cmd 'test -e /tmp/up' \
+        --health-interval 200ms --health-retries 9999 busybox sleep 1000";
+    let count =
+        |client| format!("docker exec {client} nslookup -type=a web | grep -c '^Address: '");
+    for (command, expected) in [
+        (new, 1),
+        ("docker exec new touch /tmp/up", 2),
+        ("docker pause new", 1),
+        ("docker unpause new; docker kill -s HUP new", 2),
+        ("systemd-run docker stop -t 999 new", 1),
+    ] {
+        machines.sh(1, command);
+        machines.until(1, &format!("weft wait; [ $({}) = 2 ]", count("old")));
+        machines.until(2, &format!("weft wait; [ $({}) = {expected} ]", count("client")));
+    }
+}
+
+/// The second host owns a part of a subnet, which other networks spare also after that network has gone there.
+fn subnets(machines: &Machines) {
+    for host in [1, 2] {
+        machines.sh(host, &format!("{CREATE} -o isolate=true --subnet 10.32.9.0/24 fixed"));
+    }
+    machines.serve(2, "member", "--network fixed");
+    machines.sh(2, "docker rm -f member; weft wait");
+    machines.serve(2, "early", "--network front");
+    machines.serve(1, "router", "--network fixed --ip 10.32.9.2");
+    machines.sh(2, "docker network rm fixed; weft wait");
+    machines.serve(2, "late", "--network front");
+    for address in ["early", "late"].map(|it| machines.address(2, it)) {
+        assert!(!address.starts_with("10.32.9."), "{address}");
+    }
+}
+
+/// A VPN client routes by the main table alone. The network with its published port comes second, and its partners last.
+fn sidecar(machines: &Machines) {
+    machines.serve(1, "vpn", "--network front -p 8080:80");
+    let inside = "nsenter -n -t $(docker inspect -f {{.State.Pid}} vpn)";
+    machines.sh(
+        1,
+        &format!("docker network connect back vpn; {inside} ip rule add lookup main priority 98"),
+    );
+    for network in ["front", "back"] {
+        machines.serve(2, "partner", &format!("--network {network}"));
+        machines.until(
+            2,
+            "docker exec partner wget -T 2 -qO- vpn/group; curl -fsSm 2 host1:8080/group",
+        );
+        let address = machines.address(2, "partner");
+        machines.sh(2, "docker rm -f partner");
+        machines.until(1, &format!("! {inside} ip route show table all | grep -w {address}"));
+        machines.sh(1, "systemctl restart weft; weft wait");
+    }
+}
+
+/// Creates a network and a container from what Docker reports of others.
+fn copies(machines: &Machines) {
+    let options = "--subnet {{.Subnet}} --gateway {{.Gateway}}";
+    machines.sh(1, &format!("{CREATE} $(docker inspect -f '{{{{range .IPAM.Config}}}}{options}{{{{end}}}}' front) copy"));
+    machines.serve(2, "db", "--network back");
+    machines.sh(1, "weft wait; docker run -d --name first --network back busybox sh -c 'ping -c 1 db; sleep 1000'");
+    let former = machines.address(1, "first");
+    machines.recreate(1, "first", "second");
+    assert_ne!(machines.address(1, "second"), former);
+    machines.until(1, "docker logs second | grep '1 packets received'");
+    machines.until(1, "weft status --json | jq -e '.warnings == []' || { weft status; false; }");
+
+    machines.serve(1, "db", "--network name=back,link-local-ip=169.254.7.7,driver-opt=com.docker.network.endpoint.ifname=lan");
+    machines.await_warning(1, "invalid-pod", "endpoint.ifname, --link-local-ip");
+    machines.await_warning(2, "same-container", "db runs here and as default/db on");
 }
 
 fn policies(machines: &Machines) {
