@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use weft_lab::Nat;
 
-use super::mesh;
+use super::{install, mesh};
 use crate::harness::{PATIENCE, Promise, eventually};
 use crate::machines::Machines;
 
@@ -90,4 +90,47 @@ fn application_returns_after_a_reboot_and_a_power_cut_of_each_host() {
     (1..=2).for_each(|host| drop(machines.sh(host, &format!("{COMPOSE} down"))));
     machines.sh(3, "systemctl stop web");
     (1..=3).for_each(|host| machines.await_nothing_left(host));
+}
+
+#[test]
+fn application_serves_every_request_through_restarts_and_a_rolling_deploy() {
+    let machines = Machines::with_runtimes("newer-docker", &[Nat::None; 2]);
+    install(&machines, 2, "");
+    let up = |services| {
+        format!(
+            "weft compose -f deploy/example/compose.yaml {services} >/root/weft.yaml; {COMPOSE} up -d"
+        )
+    };
+    machines.sh(1, &up("proxy db"));
+    machines.sh(2, &up("web"));
+    machines.until(1, "weft wait; curl -fsSm 5 host1:8080");
+    let client = r#"until [ -e /run/end ]; do curl -s -o /dev/null -w "%{http_code}\n" "host1:8080/?[1-20]"; done >/run/codes"#;
+    machines.put(2, "/run/client", client);
+    machines.sh(2, "touch /run/codes; systemd-run -u client sh /run/client");
+    let serve = || {
+        let before = machines.sh(2, "wc -l </run/codes");
+        machines.until(2, &format!("[ $(wc -l </run/codes) -ge $(({before} + 300)) ]"));
+    };
+    let deploy = format!(
+        "old=$({COMPOSE} ps -q web); {COMPOSE} up -d --no-recreate --scale web=4 --wait; weft wait
+        for it in $old; do docker stop $it; docker rm $it; done"
+    );
+    serve();
+    // With replicas on the proxy's host, Docker has a partial answer of its own.
+    let (restart, spread) = ("systemctl restart weft", up("proxy db web"));
+    for (host, script) in
+        [(2, restart), (1, restart), (2, &deploy), (1, &spread), (1, restart), (1, &deploy)]
+    {
+        machines.sh(host, script);
+        serve();
+    }
+    machines.until(2, "touch /run/end; ! systemctl is-active client");
+    let codes = machines.sh(2, "uniq -c /run/codes");
+    println!("{codes}");
+    assert!(
+        codes.ends_with(" 200") && !codes.contains('\n'),
+        "{}",
+        machines.sh(1, "docker logs shop-proxy-1 2>&1 | grep -v ' 200 ' || true")
+    );
+    machines.until(1, "weft status --json | jq -e '.warnings == []' || { weft status; false; }");
 }
