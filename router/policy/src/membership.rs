@@ -57,6 +57,8 @@ pub struct MeshAddresses {
     pub ranges: Vec<IpNet>,
     /// The addresses of hosts in these ranges.
     pub hosts: BTreeSet<IpAddr>,
+    /// The networks of recent containers. Their chains stay, so that the next start changes only elements, which needs no `nft`.
+    pub standby: Vec<Vec<Membership>>,
 }
 
 impl MeshAddresses {

@@ -182,9 +182,12 @@ impl Policy {
         others.extend(self.old_pods.clone());
         let PolicySet { namespaces, policies, mut tiers, hosts } =
             policy_set.unwrap_or(&self.objects.policy_set).clone();
-        let has_confined =
-            self.remote_pods.has_confined() || pods.iter().any(|it| it.is_confined());
-        let known = self.mesh.take().filter(|_| self.has_gateway(&gateway));
+        let standby = &self.own_pods.standby;
+        let has_confined = self.remote_pods.has_confined()
+            || !standby.is_empty()
+            || pods.iter().any(|it| it.is_confined());
+        let known =
+            self.mesh.take().filter(|it| it.standby == *standby && self.has_gateway(&gateway));
         self.mesh = (has_confined || !tiers.is_empty())
             .then(|| known.unwrap_or_else(|| self.mesh_addresses(node, &gateway.addresses)));
         tiers.mesh = self.mesh.clone().filter(|_| !tiers.is_empty());

@@ -6,11 +6,14 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use weft_api::attach::Attachment;
 use weft_gossip::{Node, Time};
-use weft_policy::Pod;
 use weft_policy::nft::Port;
+use weft_policy::{Membership, Pod};
 
 use super::pods::{pod_info, port};
 use crate::pods::{AttachmentKey, allocation_key};
+
+/// The maximum length of [`OwnPods::standby`].
+const MAX_STANDBY: usize = 32;
 
 /// The connected and the prepared Pods.
 #[derive(Debug, Default)]
@@ -19,6 +22,8 @@ pub(super) struct OwnPods {
     pub(super) ports: BTreeMap<String, Port>,
     /// The keys of the Pods that cannot be published.
     pub(super) unpublished: BTreeSet<String>,
+    /// The combinations of isolated networks that containers have had, oldest first.
+    pub(super) standby: Vec<Vec<Membership>>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -39,6 +44,16 @@ impl OwnPods {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Pod> {
         self.pods.values().map(|own| &*own.pod)
+    }
+
+    fn note_networks(&mut self, pod: &Pod) {
+        let mut networks: Vec<_> =
+            pod.networks.iter().map(|it| Membership { is_own: false, ..it.clone() }).collect();
+        networks.sort();
+        if pod.is_confined() && !pod.aliases.is_empty() && !self.standby.contains(&networks) {
+            self.standby.push(networks);
+            self.standby.drain(..self.standby.len().saturating_sub(MAX_STANDBY));
+        }
     }
 
     /// Applies and publishes changes. Returns whether the rules depend on any of them.
@@ -67,6 +82,7 @@ impl OwnPods {
             if old != new {
                 news.push((allocation_key(&key), new.map(|pod| pod_info(pod))));
             }
+            after.iter().for_each(|own| self.note_networks(&own.pod));
             self.ports.extend(new_port);
             self.pods.extend(after.map(|own| (key, own)));
         }

@@ -17,7 +17,11 @@ impl Policy {
     /// Returns the addresses of the mesh. `own` are those of this host.
     pub(super) fn mesh_addresses(&self, node: &Node, own: &[IpAddr]) -> Arc<MeshAddresses> {
         let hosts = node.all_host_addresses().chain(own.iter().copied());
-        Arc::new(MeshAddresses { ranges: self.ranges.clone(), hosts: hosts.collect() })
+        Arc::new(MeshAddresses {
+            ranges: self.ranges.clone(),
+            hosts: hosts.collect(),
+            standby: self.own_pods.standby.clone(),
+        })
     }
 
     /// Returns whether the rules depend on the addresses that members announce.

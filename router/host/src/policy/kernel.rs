@@ -203,8 +203,10 @@ impl Kernel {
         if !self.latches.are_wanted() {
             self.latches.apply(Instant::now());
         }
+        let is_on_standby = state.cluster.mesh.iter().any(|it| !it.standby.is_empty());
         // A latch that could not be removed must stay open.
-        let are_wanted = self.latches.are_wanted() || self.latches.failure().is_some();
+        let are_wanted =
+            self.latches.are_wanted() || self.latches.failure().is_some() || is_on_standby;
         if self.store.exists(&LATCH) != Some(are_wanted) {
             self.store.commit(None, &[(&LATCH, are_wanted.then(latch))])?;
         }

@@ -1,5 +1,5 @@
 //! The rules that keep the networks of containers apart. They precede the policies, and exist only while a Pod of the mesh is on
-//! isolated networks alone.
+//! isolated networks alone, or this node has had such a container.
 
 use std::collections::BTreeSet;
 
@@ -53,6 +53,9 @@ impl Compiler<'_> {
             for family in FAMILIES {
                 let kind = verdicts(Keys::Addresses(family));
                 self.ruleset.add_set(&map_name(direction, family), &kind, []);
+            }
+            for networks in mesh.standby.iter().cloned() {
+                self.add_member(direction, &Pod { networks, ..Pod::default() }, mesh);
             }
             for pod in self.pods.local.clone() {
                 if direction == Direction::Ingress || pod.is_confined() {

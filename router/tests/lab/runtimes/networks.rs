@@ -13,9 +13,18 @@ const SERVER: &str = "--stop-signal KILL busybox httpd -f -h /etc";
 fn isolated_networks_keep_their_promises() {
     let machines = Machines::with_runtimes("newer-docker", &[Nat::None; 2]);
     install(&machines, 2, "");
-    for part in
-        [health, readiness, subnets, sidecar, copies, policies, disagreement, ports, live_restore]
-    {
+    for part in [
+        health,
+        readiness,
+        subnets,
+        sidecar,
+        copies,
+        standby,
+        policies,
+        disagreement,
+        ports,
+        live_restore,
+    ] {
         for host in [1, 2] {
             machines
                 .sh(host, &format!("for it in front back; do {CREATE} -o isolate=true $it; done"));
@@ -138,6 +147,17 @@ fn copies(machines: &Machines) {
     machines.serve(1, "db", "--network name=back,link-local-ip=169.254.7.7,driver-opt=com.docker.network.endpoint.ifname=lan");
     machines.await_warning(1, "invalid-pod", "endpoint.ifname, --link-local-ip");
     machines.await_warning(2, "same-container", "db runs here and as default/db on");
+}
+
+/// The only container of a host stops and starts without a change of rules.
+fn standby(machines: &Machines) {
+    machines.serve(1, "only", "--network front");
+    let handles = || {
+        machines.sh(1, "for it in 'inet weft_policy' 'bridge weft_latch'; do nft -a list table $it; done | grep -o 'handle .*'")
+    };
+    let before = handles();
+    machines.sh(1, "docker restart only; weft wait");
+    assert_eq!(handles(), before);
 }
 
 fn policies(machines: &Machines) {

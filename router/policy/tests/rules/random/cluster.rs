@@ -25,6 +25,12 @@ pub(crate) fn arbitrary_cluster() -> impl Strategy<Value = Cluster> {
             let mesh = MeshAddresses {
                 ranges: ["10.0.0.0/24", "fd00::/64"].map(|it| it.parse().unwrap()).into(),
                 hosts: ["fd00::77".parse().unwrap()].into(),
+                standby: pods
+                    .iter()
+                    .take(1)
+                    .filter(|it| it.is_confined())
+                    .map(|it| it.networks.clone())
+                    .collect(),
             };
             let mut cluster =
                 Cluster { mesh: has_networks.then(|| mesh.clone().into()), ..Cluster::default() };
