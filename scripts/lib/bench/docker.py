@@ -34,7 +34,7 @@ Shell = Callable[[str], str]
 
 
 def flags(parser: argparse.ArgumentParser, number: Callable[[int, int], Callable[[str], int]]) -> None:
-    parser.add_argument("--rounds", type=number(1, 9999), default=40, help="number of timed starts of each kind (default: 40)")
+    parser.add_argument("--rounds", type=number(1, 9999), default=100, help="number of timed starts of each kind (default: 100)")
     parser.add_argument("--churn", type=number(1, 99999), default=1000, help="number of containers that come and go (default: 1000)")
 
 
@@ -117,6 +117,6 @@ def bench(given: argparse.Namespace, folder: Path) -> Report:
     )
     for kind in sorted({kind for kind, _ in times}):
         weft, bridge = (percentile(times[kind, network], 0.5) for network in NETWORKS)
-        report.check(f"{kind}: Weft / bridge", weft / bridge, 1.2)
+        report.check(f"{kind}: Weft / bridge", weft / bridge, 1.1)
     report.check("things left behind", sum(max(after[name] - count, 0) for name, count in before.items()), 0, digits=0)
     return report
