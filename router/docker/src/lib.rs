@@ -28,6 +28,7 @@ mod starter;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU16;
 
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, Path as Route, State};
@@ -93,6 +94,8 @@ struct Driver {
     routed: routes::AllRouted,
     /// Locked while ports are chosen and published.
     listeners: Mutex<Listeners>,
+    /// The last port that was chosen for a user who named none.
+    last_port: AtomicU16,
     backlog: Backlog,
 }
 
@@ -113,6 +116,7 @@ pub fn start(control: PathBuf, backlog: Backlog, host: Arc<dyn Host>) -> Router 
         follower: Follower::default(),
         routed: Mutex::default(),
         listeners: Mutex::new(Listeners::new(host.clone())),
+        last_port: AtomicU16::new(0),
         host,
         backlog,
     });

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -46,8 +47,9 @@ struct Binding {
 }
 
 impl Binding {
-    /// Returns the first port that fits and is free.
-    fn choose(&self, taken: &Taken) -> Outcome<PublishedPort> {
+    /// Returns a port that fits and is free. Like Docker, it goes on after the last one, so that the clients of an ended container
+    /// do not reach the next.
+    fn choose(&self, taken: &Taken, after: u16) -> Outcome<PublishedPort> {
         let protocol = match self.proto {
             6 => PortProtocol::Tcp,
             17 => PortProtocol::Udp,
@@ -71,8 +73,8 @@ impl Binding {
             }
             return check_free(&port).map(|()| port).map_err(DriverError::Refused);
         }
-        let mut unused =
-            (first..=last).filter(|port| !taken.contains_key(&(protocol, *port))).map(at);
+        let in_turn = (first..=last).filter(|it| *it > after).chain(first..=last.min(after));
+        let mut unused = in_turn.filter(|port| !taken.contains_key(&(protocol, *port))).map(at);
         unused.find(|port| check_free(port).is_ok()).ok_or_else(|| {
             DriverError::Refused(format!("no port of this host from {first} to {last} is free"))
         })
@@ -98,14 +100,20 @@ impl Driver {
         let mut ports = Vec::new();
         others.iter().flat_map(|it| &it.published).for_each(|port| take(&mut taken, *port));
         for binding in bindings {
+            let is_any = binding.host_port == 0;
             // A child process of the daemon that is just starting holds copies of the sockets that were closed last.
             let deadline = Instant::now() + CHILD_DELAY;
             let port = loop {
-                match binding.choose(&taken) {
+                match binding
+                    .choose(&taken, if is_any { self.last_port.load(Ordering::Relaxed) } else { 0 })
+                {
                     Err(_) if Instant::now() < deadline => sleep(CHILD_DELAY / 20).await,
                     chosen => break chosen?,
                 }
             };
+            if is_any {
+                self.last_port.store(port.host_port, Ordering::Relaxed);
+            }
             take(&mut taken, port);
             ports.push(port);
         }

@@ -96,6 +96,8 @@ fn ports(machines: &Machines) {
         &format!("{ONCE} -p 6783:1/udp busybox true"),
         "a program on this host uses port 6783/udp",
     );
+    machines.sh(1, &format!("docker rm -f open; docker run -d --network weft -p 80 {SERVER}"));
+    machines.refused(2, &format!("curl -fsSm 5 host1:{chosen}/passwd"), "Failed to connect");
 }
 
 fn labels(machines: &Machines) {
