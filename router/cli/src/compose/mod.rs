@@ -70,9 +70,13 @@ fn read_project(args: &ComposeArgs) -> Result<Project, Failure> {
         Failure::Failed(format!("cannot run docker: {error}: install Docker with Compose"))
     })?;
     if !read.status.success() {
+        let said = String::from_utf8_lossy(&read.stderr);
+        if said.contains("weft-compose-has-failed") || said.contains("x-printed-by") {
+            return Err(Failure::Failed(placement::EARLIER.to_owned()));
+        }
         return Err(Failure::Failed(format!(
             "`docker compose config` failed: {}: run this in the project's directory, or name its files with --file",
-            String::from_utf8_lossy(&read.stderr).trim().lines().last().unwrap_or_default()
+            said.trim().lines().last().unwrap_or_default()
         )));
     }
     if String::from_utf8_lossy(&read.stderr).contains("multiple override files") {

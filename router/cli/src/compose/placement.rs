@@ -13,6 +13,9 @@ use super::project::{Project, Service, Volume};
 /// The profile of the services that run on other hosts.
 const ELSEWHERE: &str = "weft-elsewhere";
 
+/// The error if the project as Compose reports it lacks what an earlier override has removed.
+pub(super) const EARLIER: &str = "Compose reads an earlier output of this command: replace that file with >, or name only the project's own files with --file";
+
 /// The folders whose files belong to the host, and are no data of a service.
 const OF_HOST: [&str; 7] =
     ["/dev", "/etc/localtime", "/etc/timezone", "/proc", "/run", "/sys", "/var/run"];
@@ -33,6 +36,10 @@ impl Override {
     /// Lets a plain `up` start only the services in `here`, or all if it is empty.
     pub(super) fn place(&mut self, project: &Project, here: &[String]) -> Result<(), String> {
         let is_here = |name: &str| here.is_empty() || here.iter().any(|it| it == name);
+        if project.services.values().any(|it| it.rest.get("profiles") == Some(&json!([ELSEWHERE])))
+        {
+            return Err(EARLIER.to_owned());
+        }
         for name in here {
             let Some(service) = project.services.get(name) else {
                 let all = project.services.keys().join(", ");
@@ -59,7 +66,9 @@ impl Override {
         for name in project.services.keys().filter(|it| !is_here(it)) {
             self.set(&["services", name, "profiles"], format!("!override [{ELSEWHERE}]"));
         }
-        self.note_limits(project);
+        self.note_limits(project, |name, partner| {
+            here.is_empty() || is_here(name) != is_here(partner)
+        });
         self.note_shared_data(project);
         if here.is_empty() && project.services.len() > 1 {
             self.notes.push("every host with this file runs all services: to split them, name those of each host as arguments".into());
@@ -67,7 +76,7 @@ impl Override {
         Ok(())
     }
 
-    fn note_limits(&mut self, project: &Project) {
+    fn note_limits(&mut self, project: &Project, may_be_apart: impl Fn(&str, &str) -> bool) {
         for (name, service) in &project.services {
             let mode = &service.network_mode;
             if ["host", "bridge"].contains(&mode.as_str()) {
@@ -80,7 +89,9 @@ impl Override {
                 .iter()
                 .chain([mode])
                 .filter_map(|it| it.strip_prefix("container:"));
-            for partner in partners(service).chain(outside).unique() {
+            for partner in
+                partners(service).chain(outside).unique().filter(|it| may_be_apart(name, it))
+            {
                 self.notes.push(format!("{name} must run on the same host as {partner}"));
             }
         }

@@ -131,8 +131,7 @@ fn services_of_other_hosts_are_neither_started_nor_awaited() {
         "db": {}, "cache": {}, "sidecar": {"pid": "service:db"},
     }});
     let place = |here: [&str; 2]| placed(project.clone(), &here.map(String::from));
-    let expected = r#"# Note: sidecar must run on the same host as db
-services:
+    let expected = r#"services:
   db:
     profiles: !override [weft-elsewhere]
   sidecar:
@@ -145,6 +144,9 @@ services:
 "#;
     assert_eq!(place(["web", "cache"]).unwrap(), expected);
     assert!(place(["web", "sidecar"]).unwrap_err().contains("same host as db"));
+    assert!(place(["web", "db"]).unwrap().contains("same host as db"));
+    let again = placed(json!({"services": {"db": {"profiles": ["weft-elsewhere"]}}}), &[]);
+    assert_eq!(again.unwrap_err(), placement::EARLIER);
     assert!(place(["web", "bd"]).unwrap_err().contains("choose among cache, db"));
 }
 
