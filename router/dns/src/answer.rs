@@ -11,10 +11,7 @@ use ipnet::IpNet;
 
 use crate::members::Viewer;
 use crate::names::{Named, Names, Place, labels_from_root, text_of};
-use crate::relay::{MAX_UDP, error, has_invalid_edns, udp_limit};
-
-/// The length of the OPT record without options, in bytes.
-const OPT_LEN: usize = 11;
+use crate::relay::{MAX_UDP, OPT_LEN, error, has_invalid_edns, udp_limit};
 
 /// The time for which an answer may be cached. Pods come and go, and nodes fail.
 const TTL: Ttl = Ttl::from_secs(1);

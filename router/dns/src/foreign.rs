@@ -32,7 +32,7 @@ fn read(message: &[u8], place: usize) -> Option<u32> {
 }
 
 /// Returns the positions of the TTLs in a message, or `None` if it is malformed.
-fn ttls(message: &[u8]) -> Option<Vec<usize>> {
+pub(crate) fn ttls(message: &[u8]) -> Option<Vec<usize>> {
     let counts = Message::from_octets(message).ok()?.header_counts();
     let mut at = 12;
     for _ in 0..counts.qdcount() {

@@ -28,4 +28,4 @@ pub use foreign::{
 pub use host_files::{HostsFile, ResolvConf};
 pub use members::{Member, Network, is_host_name};
 pub use names::{Domain, Named, Names, Port, given_name};
-pub use relay::{MAX_UDP, answer_for, plain_query};
+pub use relay::{MAX_UDP, answer_for, plain_query, without_edns};

@@ -22,14 +22,18 @@ fn cookies_and_spelling_are_not_passed_on() {
 
 #[test]
 fn answer_that_is_too_long_for_the_client_is_truncated() {
-    for (edns, udp, is_cut) in
-        [(None, true, true), (Some(1), true, true), (Some(600), true, false), (None, false, false)]
+    let mut long = query("db.test", Rtype::A, None);
+    long.extend(b"\xc0\x0c\0\x01\0\x01\0\0\0\x3c\0\x04\x0a\0\0\x01".repeat(40));
+    long[7] = 40;
+    for (edns, udp, count) in
+        [(None, true, 30), (Some(1), true, 29), (Some(700), true, 40), (None, false, 40)]
     {
-        let query = query("db.test", Rtype::A, edns);
-        let mut long = crate::failure(&query, false).unwrap();
-        long.resize(600, 0);
-        let answer = answer_for(&query, long, udp).unwrap();
-        assert_eq!((message(&answer).header().tc(), answer.len() < 600), (is_cut, is_cut));
+        let answer = answer_for(&query("db.test", Rtype::A, edns), long.clone(), udp).unwrap();
+        assert_eq!(
+            (message(&answer).header().tc(), crate::addresses(&answer).len()),
+            (count < 40, count)
+        );
+        assert_eq!(message(&answer).opt().is_some(), count == 29);
     }
 }
 

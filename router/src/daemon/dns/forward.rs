@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::Instant;
-use weft_dns::{HostsFile, answer_for, grow_older, lifetime, plain_query};
+use weft_dns::{HostsFile, answer_for, grow_older, lifetime, plain_query, without_edns};
 
 use super::lock;
 use super::upstream::Upstreams;
@@ -115,7 +115,11 @@ impl Forwarder {
 
     async fn ask_servers(&self, query: &[u8], udp: bool) -> Option<Vec<u8>> {
         let _slot = self.slots.acquire().await.ok()?;
-        self.upstreams.ask(query, udp).await
+        let answer = self.upstreams.ask(query, udp).await?;
+        match without_edns(query, &answer) {
+            Some(bare) => self.upstreams.ask(&bare, udp).await,
+            None => Some(answer),
+        }
     }
 }
 

@@ -175,3 +175,17 @@ async fn loop_of_name_servers_ends() {
     let rounds = ASKED.load(Ordering::Relaxed);
     assert!(rounds <= 4, "{rounds} rounds");
 }
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn server_without_edns_is_asked_again_without_it() {
+    serve("127.53.0.10", async |query| match query[11] {
+        0 => answer(&query),
+        _ => [&query[..2], b"\x80\x01\0\0\0\0\0\0\0\0"].concat(),
+    })
+    .await;
+    let (forwarder, _file) = forwarder(&["127.53.0.10"]);
+    let mut extended = query(b"a", 1, b"\0\0\x29\x04\xd0\0\0\0\0\0\0");
+    extended[11] = 1;
+    assert_eq!(forwarder.ask(&extended, true).await, Some(answer(&query(b"a", 1, b""))));
+}
