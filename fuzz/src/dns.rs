@@ -37,6 +37,13 @@ pub(crate) fn message(data: &[u8]) {
             assert_eq!(names.decide(reflected, |_| true), Decision::Ignore);
         }
     }
+    let (query, answer) =
+        data.split_at(data.first().map_or(0, |it| usize::from(*it).min(data.len())));
+    weft_dns::answer_for(query, answer.to_vec(), true);
+    weft_dns::without_edns(query, answer);
+    if let Some(plain) = weft_dns::plain_query(data) {
+        assert_eq!(weft_dns::question(&plain), weft_dns::question(data));
+    }
     let mut cached = data.to_vec();
     let lifetime = weft_dns::lifetime(&cached);
     weft_dns::grow_older(&mut cached, 1);
