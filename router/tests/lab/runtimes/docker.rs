@@ -3,7 +3,7 @@
 use weft_lab::Nat;
 
 use super::mesh;
-use super::networks::live_restore;
+use super::networks::{dual_stack, live_restore};
 use crate::harness::Promise;
 use crate::machines::Machines;
 
@@ -17,7 +17,9 @@ fn docker_behaves_as_its_users_expect() {
     // The host has a route to the mesh's range now, for which Docker would reject the pool.
     machines.sh(1, &format!("weft expose; weft hide --keep-address; {CREATE} weft; weft check | grep 'uses Weft on weft, but reports the subnet 0.0.0.0/0'"));
     machines.sh(2, &format!("{CREATE} weft"));
-    for part in [addresses, ports, labels, names, resolver, bad_input, failures, live_restore] {
+    for part in
+        [addresses, ports, labels, names, resolver, bad_input, dual_stack, failures, live_restore]
+    {
         part(&machines);
         for host in [1, 2] {
             machines.sh(host, "docker ps -aq | xargs -r docker rm -f");

@@ -12,13 +12,14 @@ const SERVER: &str = "--stop-signal KILL busybox httpd -f -h /etc";
 #[test]
 fn isolated_networks_keep_their_promises() {
     let machines = Machines::with_runtimes("newer-docker", &[Nat::None; 2]);
-    install(&machines, 2, "");
+    install(&machines, 2, r#"ipalloc-range = ["10.32.0.0/12", "fd00:77::/48"]"#);
     for part in [
         health,
         readiness,
         subnets,
         sidecar,
         copies,
+        dual_stack,
         standby,
         policies,
         disagreement,
@@ -280,6 +281,32 @@ fn ports(machines: &Machines) {
     machines.serve(1, "site", "--network front -p 8080:80");
     machines.sh(1, "systemctl stop taken; nsenter -n -t $(docker inspect -f {{.State.Pid}} site) ip link delete eth0");
     machines.until(1, "! ss -Hltn 'sport = :8080' | grep .");
+}
+
+/// A container has two networks with IPv6. The second takes its default routes, and a copy keeps its MAC addresses.
+pub(super) fn dual_stack(machines: &Machines) {
+    for network in ["six", "also-six"] {
+        machines.sh(1, &format!("{CREATE} --ipv6 -o isolate=true {network}"));
+        machines.serve(1, &format!("on-{network}"), &format!("--network {network}"));
+    }
+    let check = |name, networks| {
+        let script = format!(
+            "at() {{ docker inspect $1 | jq -r --arg it $it '.[0].NetworkSettings.Networks[$it].GlobalIPv6Address'; }}
+            for it in {networks}; do
+                docker exec {name} ip -6 route get $(at on-$it) | grep -w \"src $(at {name})\"
+                docker exec {name} ping -6 -c 1 -W 1 on-$it
+            done
+            docker exec {name} ip -6 route get 2001:db8::9 | grep -w \"src $(at {name})\""
+  );
+        machines.until(1, &script);
+    };
+    machines.serve(1, "both", "--network six");
+    machines.sh(1, "docker network connect also-six both");
+    check("both", "six also-six");
+    machines.recreate(1, "both", "copy");
+    check("copy", "six also-six");
+    machines.sh(1, "docker network disconnect also-six copy");
+    check("copy", "six");
 }
 
 /// Docker takes over a container with several networks from its predecessor.
