@@ -98,8 +98,9 @@ impl Driver {
             );
         }
         self.require_docker().await?;
-        let (networks, others): (Vec<_>, Vec<_>) =
-            self.docker.networks().await?.into_iter().partition(|it| it.is_of_weft());
+        let (all, kept) =
+            tokio::join!(self.docker.networks(), self.daemon.get(weft_api::path::KEPT_ADDRESSES));
+        let (networks, others): (Vec<_>, Vec<_>) = all?.into_iter().partition(|it| it.is_of_weft());
         if let Some(network) = others.iter().find(|it| networks.is_empty() && it.lacks_driver()) {
             return refuse(format!(
                 "the network {} has the IPAM driver weft, but another driver: create it again with -d weft",
@@ -120,7 +121,7 @@ impl Driver {
             request.spared = networks.iter().flat_map(|it| it.subnets()).collect();
             let starter = match call.options.get(ENDPOINT_NAME) {
                 Some(name) => self.docker.named(name).await?,
-                None => self.find_starter(&networks).await?,
+                None => self.find_starter(&networks, kept?).await?,
             };
             if let Some(starter) = starter {
                 request.pod = Some(starter.name().to_owned());

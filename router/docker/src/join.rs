@@ -43,7 +43,8 @@ impl Driver {
     /// Attaches a container. Its interface exists only when the rules for its networks and labels are in force.
     pub(crate) async fn join(self: &Arc<Self>, call: EndpointCall) -> Outcome {
         self.require_docker().await?;
-        let network = self.docker.network(&call.network).await?;
+        let (network, mut attached) =
+            tokio::try_join!(self.docker.network(&call.network), self.attachments())?;
         let Some(endpoint) = network.containers.values().find(|it| it.id == call.endpoint) else {
             return refuse("Docker does not list the container on its network: try again");
         };
@@ -54,9 +55,9 @@ impl Driver {
             ));
         };
         let id = short_id(&call.endpoint);
+        attached.retain(|it| it.container == container.id && endpoint_of(it).is_some());
         let (repeated, mut others): (Vec<_>, Vec<_>) =
-            (self.interfaces_of(&container.id).await?.into_iter())
-                .partition(|it| endpoint_of(it) == Some(id));
+            attached.into_iter().partition(|it| endpoint_of(it) == Some(id));
         if !others.is_empty() {
             others = self.remove_stale(others).await?;
         }

@@ -10,7 +10,6 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use tokio::time::sleep;
 use weft_api::container::KeptAddress;
-use weft_api::path;
 
 use crate::api::{Container, Network};
 use crate::{Driver, Outcome};
@@ -28,8 +27,11 @@ const AT_ONCE: usize = 16;
 
 impl Driver {
     /// Returns the container that is starting on one of these networks, if it has an address to get back and is the only one.
-    pub(crate) async fn find_starter(&self, networks: &[Network]) -> Outcome<Option<Container>> {
-        let kept: Vec<KeptAddress> = self.daemon.get(path::KEPT_ADDRESSES).await?;
+    pub(crate) async fn find_starter(
+        &self,
+        networks: &[Network],
+        kept: Vec<KeptAddress>,
+    ) -> Outcome<Option<Container>> {
         let is_known = |container: &Container| kept.iter().any(|it| it.pod == container.name());
         if kept.is_empty() {
             return Ok(None);

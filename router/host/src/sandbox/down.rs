@@ -8,8 +8,13 @@
 //! | the address of a container | [`BRIEF`] | is valid for a second instead of ten minutes |
 //! | another error, and all over TCP | [`BRIEF`] | passes |
 
-use super::{DESTINATION, DOCKER_RESOLVER, NEW_CHAIN, OUTPUT, PROTOCOL, RELAY, SOURCE, SOURCE_PORT, STAYING, TCP, UDP, creation, request, rule};
-use crate::netfilter::expressions::{Field, add_to, discard, go_to, has, has_bits, is_in, lacks, write};
+use super::{
+    DESTINATION, DOCKER_RESOLVER, NEW_CHAIN, OUTPUT, PROTOCOL, RELAY, SOURCE, SOURCE_PORT, STAYING,
+    TCP, UDP, creation, request, rule,
+};
+use crate::netfilter::expressions::{
+    Field, add_to, discard, go_to, has, has_bits, is_in, lacks, write,
+};
 use crate::netfilter::netlink::{CREATE, Request, name};
 use crate::netfilter::objects::CHAIN_NAME;
 
@@ -92,7 +97,8 @@ fn timer(((set, millis), id): ((&str, u64), u32)) -> Request {
         (SET_GC_INTERVAL, 3_600_000),
     ];
     let set = request(STAYING.0, NEW_SET, CREATE).attribute(SET_NAME, &name(set));
-    let set = numbers.into_iter().fold(set, |set, (kind, it)| set.attribute(kind, &it.to_be_bytes()));
+    let set =
+        numbers.into_iter().fold(set, |set, (kind, it)| set.attribute(kind, &it.to_be_bytes()));
     set.attribute(SET_TIMEOUT, &millis.to_be_bytes())
 }
 
@@ -109,5 +115,5 @@ fn names_of_mesh(domain: &str) -> Vec<Vec<u8>> {
     let (skipped, end) = whole.split_at(whole.len().saturating_sub(MAX_COMPARED));
     let skipped = u32::try_from(skipped.len()).unwrap_or(0);
     let in_domain = (2..=MAX_PREFIX).map(|at| name_has(at + skipped, end));
-single.chain(in_domain).collect()
+    single.chain(in_domain).collect()
 }

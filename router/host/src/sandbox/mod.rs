@@ -20,6 +20,7 @@ use nix::errno::Errno;
 use nix::libc::{NF_INET_LOCAL_OUT, NFPROTO_IPV4};
 use nix::sys::socket::{MsgFlags, recv, send};
 use rtnetlink::packet_core::{NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
+use tracing::warn;
 use weft_wiring::messages::address_of;
 
 use crate::netfilter::expressions::{Field, has, lacks, number, untrack, write};
@@ -67,6 +68,8 @@ pub struct Redirection {
     socket: OwnedFd,
     /// Whether the table belongs to the socket. That needs Linux 5.12.
     is_owned: bool,
+    /// The ports and the domain for `weft_dns_down`, until that exists.
+    pending: Option<([u16; 2], String)>,
 }
 
 impl Redirection {
@@ -77,7 +80,7 @@ impl Redirection {
     /// The kernel refused, for example because an earlier daemon still has the table.
     pub fn install(socket: OwnedFd, [udp, tcp]: [u16; 2], domain: &str) -> io::Result<Self> {
         let install =
-            |flags| commit(&socket, [redirecting(flags, udp, tcp), down::table([udp, tcp], domain)].concat());
+            |flags| commit(&socket, [redirecting(flags, udp, tcp), deletion(STAYING.0)].concat());
         let is_owned = match install(OWNER) {
             Err(error)
                 if matches!(
@@ -89,11 +92,21 @@ impl Redirection {
             }
             outcome => outcome.map(|()| true),
         }?;
-        Ok(Self { socket, is_owned })
+        Ok(Self { socket, is_owned, pending: Some(([udp, tcp], domain.to_owned())) })
+    }
+
+    /// Adds `weft_dns_down`, which takes some milliseconds. Dropping the value does so too, but a crash does not.
+    pub fn complete(&mut self) {
+        if let Some((ports, domain)) = self.pending.take()
+            && let Err(error) = commit(&self.socket, down::table(ports, &domain))
+        {
+            warn!(%error, "a container may get Docker's partial answers while weft is down");
+        }
     }
 
     /// Deletes both tables, because the container has left the mesh.
-    pub fn remove(self) {
+    pub fn remove(mut self) {
+        self.pending = None;
         // The container may have deleted it.
         let _ = commit(&self.socket, deletion(STAYING.0));
     }
@@ -101,6 +114,7 @@ impl Redirection {
 
 impl Drop for Redirection {
     fn drop(&mut self) {
+        self.complete();
         if !self.is_owned {
             let _ = commit(&self.socket, deletion(REDIRECTING.0));
         }
@@ -221,12 +235,12 @@ mod tests {
     }
 
     /// Returns the response code that a client gets if a server denies its query.
-fn denial(from: Ipv4Addr, name: &str, server: &UdpSocket) -> u8 {
- exchange(from, name, server, false).unwrap()[3] & 0xf
-}
+    fn denial(from: Ipv4Addr, name: &str, server: &UdpSocket) -> u8 {
+        exchange(from, name, server, false).unwrap()[3] & 0xf
+    }
 
-/// Lets a server answer a query as Docker would. Returns what the client gets, unless the table drops it.
-fn exchange(from: Ipv4Addr, name: &str, server: &UdpSocket, is_known: bool) -> Option<Vec<u8>> {
+    /// Lets a server answer a query as Docker would. Returns what the client gets, unless the table drops it.
+    fn exchange(from: Ipv4Addr, name: &str, server: &UdpSocket, is_known: bool) -> Option<Vec<u8>> {
         let mut message = vec![0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
         for label in name.split('.') {
             message.push(label.len().try_into().unwrap());
@@ -238,13 +252,13 @@ fn exchange(from: Ipv4Addr, name: &str, server: &UdpSocket, is_known: bool) -> O
         client.send(&message).unwrap();
         let (_, sender) = server.recv_from(&mut message).unwrap();
         message[2..4].copy_from_slice(&[0x81, if is_known { 0x80 } else { 0x83 }]);
-if is_known {
-message.extend_from_within(12..);
-message.extend([0, 0, 2, 88, 0, 4, 10, 32, 0, 1]);
-}
-server.send_to(&message, sender).ok()?;
-client.recv(&mut message).unwrap();
-Some(message)
+        if is_known {
+            message.extend_from_within(12..);
+            message.extend([0, 0, 2, 88, 0, 4, 10, 32, 0, 1]);
+        }
+        server.send_to(&message, sender).ok()?;
+        client.recv(&mut message).unwrap();
+        Some(message)
     }
 
     #[test]
@@ -267,7 +281,8 @@ Some(message)
                         .unwrap();
                 Redirection::install(socket, [5353; 2], "a-rather-long-domain.internal").unwrap()
             };
-            let redirection = install();
+            let mut redirection = install();
+            redirection.complete();
             assert_eq!([denial(client, "db", &weft), denial(RELAY, "db", &docker)], [3, 3]);
             drop(redirection);
             // A child that another test is just starting holds a copy of the socket.
@@ -276,16 +291,16 @@ Some(message)
                 !String::from_utf8(tables).unwrap().contains(&format!("{}\n", REDIRECTING.0))
             };
             assert!((0..1000).any(is_gone));
-let nft = |command| crate::netfilter::transaction::nft(&[command], "").unwrap();
-for (name, is_known) in [("db", true), ("db", false), ("db.front", false)] {
- nft("flush set ip weft_dns_down begun; flush set ip weft_dns_down brief");
- assert_eq!(exchange(client, name, &docker, is_known), None, "{name}");
-}
-nft("flush set ip weft_dns_down brief; flush set ip weft_dns_down long");
-for name in ["a", "web.shop_front"] {
- let answer = exchange(client, name, &docker, true).unwrap();
- assert!(answer.ends_with(&[0, 0, 0, 1, 0, 4, 10, 32, 0, 1]), "{answer:?}");
-}
+            let nft = |command| crate::netfilter::transaction::nft(&[command], "").unwrap();
+            for (name, is_known) in [("db", true), ("db", false), ("db.front", false)] {
+                nft("flush set ip weft_dns_down begun; flush set ip weft_dns_down brief");
+                assert_eq!(exchange(client, name, &docker, is_known), None, "{name}");
+            }
+            nft("flush set ip weft_dns_down brief; flush set ip weft_dns_down long");
+            for name in ["a", "web.shop_front"] {
+                let answer = exchange(client, name, &docker, true).unwrap();
+                assert!(answer.ends_with(&[0, 0, 0, 1, 0, 4, 10, 32, 0, 1]), "{answer:?}");
+            }
             for (name, code) in
                 [("db", 2), ("db.shop.a-rather-long-domain.internal", 2), ("db.example", 3)]
             {

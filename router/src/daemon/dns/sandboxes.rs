@@ -57,6 +57,9 @@ const OWN_NAME_WAIT: Duration = Duration::from_secs(1);
 /// The maximum time for which a query waits until the container's interfaces are set up.
 const MAX_HOLD: Duration = Duration::from_secs(2);
 
+/// The time for which a namespace is left to Docker's start of the container, before it gets the table for the daemon's absence.
+const START_TIME: Duration = Duration::from_millis(300);
+
 /// The containers of this host.
 #[derive(Debug)]
 pub(super) struct Sandboxes {
@@ -203,6 +206,10 @@ async fn serve(
     let server = Arc::new(Server::inside(shared.clone(), sandbox));
     tasks.spawn(server::serve_udp(server.clone(), Arc::new(udp)));
     tasks.spawn(server::serve_tcp(server, tcp, sandboxes.slots.clone()));
+    sleep(START_TIME).await;
+    if let Some(Entry { state: Some(Ok(tables)), .. }) = lock(&sandboxes.entries).get_mut(&path) {
+        tables.complete();
+    }
     broken.notified().await;
     warn!(%address, "{}", opener_ended());
     fail(opener_ended());
