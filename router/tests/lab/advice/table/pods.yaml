@@ -62,7 +62,7 @@
 - code: same-container
   stage: shared
   provoke: |
-    for host in 1 2; do on $host container a 'pod: "a", networks: [{name: "n"}], description: {}'; done
+    for host in 1 2; do on $host "container a 'networks: [{name: \"n\"}], description: {}'"; done
   follow: [{says: give them the label, do: weft label a weft.internal/replica=true}]
   tidy: uncontainer a; on 1 uncontainer a
 
