@@ -25,7 +25,7 @@ pub(crate) fn program(is_ipv6: bool) -> Option<&'static str> {
 
 /// Returns the chain FORWARD of each family that has one. Without a table, the programs would create it.
 pub(super) fn read(bridge: &str) -> Reading {
-    let (mut chains, mut failures) = (Vec::new(), Vec::new());
+    let (mut chains, mut failures, mut listings) = (Vec::new(), Vec::new(), String::new());
     for (program, tables, is_ipv4) in PROGRAMS {
         let tables = fs::read_to_string(tables).unwrap_or_default();
         if !tables.lines().any(|table| table == "filter") {
@@ -47,6 +47,7 @@ pub(super) fn read(bridge: &str) -> Reading {
             continue;
         }
         let listing = String::from_utf8_lossy(&output.stdout);
+        listings.push_str(&listing);
         let rules: Vec<_> = listing.lines().filter_map(|line| rule(line, bridge)).collect();
         let rules = reached_from("FORWARD", rules);
         let last = rules.iter().rfind(|rule| rule.chain == "FORWARD");
@@ -55,7 +56,7 @@ pub(super) fn read(bridge: &str) -> Reading {
         let place = Place::Legacy { program };
         chains.push(Chain { place, is_ipv4, is_ipv6: !is_ipv4, drops, rules });
     }
-    Reading { chains, failures }
+    Reading { chains, failures, listings }
 }
 
 /// Reads a rule: `-A FORWARD -i weft -j ACCEPT`.

@@ -65,6 +65,8 @@ pub(super) struct Firewall {
 struct Reading {
     chains: Vec<Chain>,
     failures: Vec<Diagnosis>,
+    /// All rules of `iptables-legacy`, by which a change of other chains is noticed.
+    listings: String,
 }
 
 /// A base chain of the host's firewall for forwarded packets.
@@ -158,7 +160,7 @@ impl Firewall {
         // A change that failed may work now.
         if has_changed || is_due && (is_blocked || generation.is_none()) {
             match nft::chains(netlink, &self.bridge) {
-                Ok(chains) => self.nft = self.insert(Reading { chains, failures: Vec::new() }),
+                Ok(chains) => self.nft = self.insert(Reading { chains, ..Reading::default() }),
                 Err(error) => warn!(%error, "cannot read the host's firewall"),
             }
         }
