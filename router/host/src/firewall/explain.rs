@@ -69,7 +69,7 @@ impl Firewall {
         netlink: &mut Netfilter,
         ranges: &[IpNet],
     ) -> io::Result<Vec<Diagnosis>> {
-        let Reading { chains, failures } = legacy::read(&self.bridge);
+        let Reading { chains, failures, .. } = legacy::read(&self.bridge);
         let chains = nft::chains(netlink, &self.bridge)?.into_iter().chain(chains);
         let chains = chains.filter(|chain| ranges.iter().any(|range| chain.concerns(range)));
         Ok(chains.filter_map(|chain| chain.against_outside(&self.bridge)).chain(failures).collect())
