@@ -46,6 +46,9 @@ const MAX_PREFIX: u32 = 128;
 /// The number of bytes that one expression can compare.
 const MAX_COMPARED: usize = 16;
 
+/// The maximum length of a name whose TTL is corrected. Older kernels refuse an offset above 255.
+const MAX_REPEATED: u32 = 112;
+
 /// The response codes SERVFAIL, NXDOMAIN and REFUSED.
 const ERRORS: [u8; 3] = [2, 3, 5];
 
@@ -75,7 +78,7 @@ pub(super) fn table(own: [u16; 2], domain: &str) -> Vec<Request> {
         add("answer", &[has_bits(FLAGS, &[0x80, 0x0f], &[0x80, code]), go_to("denial")]);
     }
     // Docker repeats the name in the first record. Its TTL holds for all (RFC 2181, section 5.2).
-    for class in (3..=MAX_PREFIX).map(|len| NAME + 2 * len + 6) {
+    for class in (3..=MAX_REPEATED).map(|len| NAME + 2 * len + 6) {
         let shorten = write(Field::Transport(class + 4), &[0, 1], UDP.1);
         add("answer", &[has(Field::Transport(class), &OF_DOCKER), shorten, go_to("hold")]);
     }
