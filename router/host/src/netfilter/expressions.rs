@@ -106,17 +106,20 @@ pub(crate) fn go_to(chain: &str) -> Vec<u8> {
 
 /// Drops the packet.
 pub(crate) fn discard() -> Vec<u8> {
- expression("immediate", &[number(1, VERDICT_REGISTER), nested(2, &[nested(2, &[number(1, DROP)])])])
+    expression(
+        "immediate",
+        &[number(1, VERDICT_REGISTER), nested(2, &[nested(2, &[number(1, DROP)])])],
+    )
 }
 
 /// Requires that a set has the IPv4 address in a field, or lacks it.
 pub(crate) fn is_in(field: Field, set: &str, is_wanted: bool) -> Vec<u8> {
- let lookup = [attribute(1, &name(set)), number(2, REGISTER), number(5, (!is_wanted).into())];
- [field.load(&[0; 4]), expression("lookup", &lookup)].concat()
+    let lookup = [attribute(1, &name(set)), number(2, REGISTER), number(5, (!is_wanted).into())];
+    [field.load(&[0; 4]), expression("lookup", &lookup)].concat()
 }
 
 /// Adds the IPv4 address in a field to a set.
 pub(crate) fn add_to(field: Field, set: &str) -> Vec<u8> {
- let addition = [attribute(1, &name(set)), number(3, ADD), number(4, REGISTER)];
- [field.load(&[0; 4]), expression("dynset", &addition)].concat()
+    let addition = [attribute(1, &name(set)), number(3, ADD), number(4, REGISTER)];
+    [field.load(&[0; 4]), expression("dynset", &addition)].concat()
 }
