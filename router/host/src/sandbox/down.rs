@@ -1,6 +1,6 @@
 //! The table that corrects Docker's answers while no daemon runs. Docker knows only the containers of its host.
 //!
-//! At first the table drops them, so that the client asks again after a restart. That time begins with Docker's first answer.
+//! The table drops them for a time, so that the client asks again after a restart. That time begins with Docker's first answer.
 //!
 //! | answer | is dropped for | and then |
 //! |---|---|---|

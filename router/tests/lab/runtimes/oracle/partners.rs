@@ -1,4 +1,4 @@
-//! What the members of a network see of each other: source addresses, routes, subnets, and connections that stay open.
+//! Asks the members of a network for their source addresses, routes and subnets, and keeps connections between them open.
 
 use std::net::IpAddr;
 
