@@ -56,10 +56,12 @@ impl Driver {
         let Some((netns, container)) = self.enter(sandbox).await? else { return Ok(false) };
         let mut interfaces = self.interfaces_of(id).await?;
         interfaces.sort_by_key(is_further);
-        for further in interfaces.iter().filter(|it| is_further(it)) {
+        let earlier = all.get(id).map(|it| &it.routes);
+        let is_new = |interface| !earlier.is_some_and(|it| it.has(interface));
+        for further in interfaces.iter().filter(|it| is_further(it) && is_new(it)) {
             container.adopt(further, netns.as_fd()).await?;
         }
-        let mut routes = Routes::new(container, &interfaces).await?;
+        let mut routes = Routes::new(container, &interfaces, earlier).await?;
         if let Some(exit) = interfaces.iter().find(|it| endpoint_of(it) == exit) {
             routes.leave_by(&exit.ifname).await?;
         }
@@ -93,7 +95,9 @@ impl Driver {
         new: Attachment,
         sandbox: PathBuf,
     ) -> Outcome<()> {
-        self.arrange(&new.container, &sandbox, None).await?;
+        if sandbox.exists() {
+            self.arrange(&new.container, &sandbox, None).await?;
+        }
         let (driver, held) = (self.clone(), self.host.hold_queries(&sandbox));
         self.backlog.spawn(async move {
             driver.complete(&new, &sandbox).await;

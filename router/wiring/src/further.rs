@@ -18,7 +18,7 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 
 use futures_util::TryStreamExt;
 use ipnet::IpNet;
-use netlink_packet_route::address::{AddressAttribute, AddressFlags};
+use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage};
 use netlink_packet_route::link::{
     AfSpecInet, AfSpecUnspec, InetDevConf, LinkAttribute, LinkMessage,
 };
@@ -79,12 +79,16 @@ impl Container {
         pod.set_up(name, index).await
     }
 
+    async fn addresses(&self) -> Result<Vec<AddressMessage>, WireError> {
+        let addresses = self.0.handle.address().get().execute().try_collect();
+        addresses.await.map_err(refused("read the container's addresses"))
+    }
+
     /// Returns the links that are up, by their addresses.
     pub(super) async fn links(&self) -> Result<BTreeMap<IpNet, LinkMessage>, WireError> {
         let links = self.0.handle.link().get().execute().try_collect::<Vec<_>>();
         let links = links.await.map_err(refused("read the container's interfaces"))?;
-        let addresses = self.0.handle.address().get().execute().try_collect::<Vec<_>>();
-        let addresses = addresses.await.map_err(refused("read the container's addresses"))?;
+        let addresses = self.addresses().await?;
         let link = |index| links.iter().find(|it| it.header.index == index && is_up(it)).cloned();
         Ok(addresses.iter().filter_map(|it| address_of(it).zip(link(it.header.index))).collect())
     }
@@ -94,7 +98,9 @@ impl Container {
     /// # Errors
     /// [`WireError::Kernel`].
     pub async fn is_up_with(&self, is_wanted: impl Fn(IpNet) -> bool) -> Result<bool, WireError> {
-        Ok(self.links().await?.into_keys().any(is_wanted))
+        // A listing of links takes the lock that Docker needs to set them up.
+        Ok(self.addresses().await?.iter().filter_map(address_of).any(&is_wanted)
+            && self.links().await?.into_keys().any(is_wanted))
     }
 
     /// Gives an interface its table and its rules. This can be repeated.

@@ -67,14 +67,20 @@ impl Routes {
     ///
     /// # Errors
     /// [`WireError::Kernel`].
-    pub async fn new(container: Container, all: &[Attachment]) -> Result<Self, WireError> {
+    pub async fn new(
+        container: Container,
+        all: &[Attachment],
+        earlier: Option<&Self>,
+    ) -> Result<Self, WireError> {
         let up = container.links().await?;
         let links: Vec<_> =
             all.iter().filter_map(|it| Some((it, up.get(it.ips.first()?)?))).collect();
 
         let mut interfaces = BTreeMap::new();
         for (interface, link) in links {
-            container.separate(interface, link.header.index).await?;
+            if !earlier.is_some_and(|it| it.has(interface)) {
+                container.separate(interface, link.header.index).await?;
+            }
             interfaces.insert(link.header.index, interface.clone());
         }
         let dump = container.0.handle.route().get(RouteMessage::default()).execute();
@@ -99,6 +105,11 @@ impl Routes {
         {
             self.present.insert(entry);
         }
+    }
+
+    /// Returns whether an interface is up, and has its table and its rules.
+    pub fn has(&self, interface: &Attachment) -> bool {
+        self.interfaces.values().any(|it| it.ifname == interface.ifname)
     }
 
     /// Returns whether all interfaces are up.
