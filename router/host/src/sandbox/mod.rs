@@ -20,7 +20,6 @@ use nix::errno::Errno;
 use nix::libc::{NF_INET_LOCAL_OUT, NFPROTO_IPV4};
 use nix::sys::socket::{MsgFlags, recv, send};
 use rtnetlink::packet_core::{NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
-use tracing::warn;
 use weft_wiring::messages::address_of;
 
 use crate::netfilter::expressions::{Field, has, lacks, number, untrack, write};
@@ -96,12 +95,12 @@ impl Redirection {
     }
 
     /// Adds `weft_dns_down`, which takes some milliseconds. Dropping the value does so too, but a crash does not.
-    pub fn complete(&mut self) {
-        if let Some((ports, domain)) = self.pending.take()
-            && let Err(error) = commit(&self.socket, down::table(ports, &domain))
-        {
-            warn!(%error, "a container may get Docker's partial answers while weft is down");
-        }
+    ///
+    /// # Errors
+    /// The kernel refused.
+    pub fn complete(&mut self) -> io::Result<()> {
+        let Some((ports, domain)) = self.pending.take() else { return Ok(()) };
+        commit(&self.socket, down::table(ports, &domain))
     }
 
     /// Deletes both tables, because the container has left the mesh.
@@ -114,7 +113,7 @@ impl Redirection {
 
 impl Drop for Redirection {
     fn drop(&mut self) {
-        self.complete();
+        let _ = self.complete();
         if !self.is_owned {
             let _ = commit(&self.socket, deletion(REDIRECTING.0));
         }
@@ -282,7 +281,7 @@ mod tests {
                 Redirection::install(socket, [5353; 2], "a-rather-long-domain.internal").unwrap()
             };
             let mut redirection = install();
-            redirection.complete();
+            redirection.complete().unwrap();
             assert_eq!([denial(client, "db", &weft), denial(RELAY, "db", &docker)], [3, 3]);
             drop(redirection);
             // A child that another test is just starting holds a copy of the socket.

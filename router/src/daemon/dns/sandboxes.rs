@@ -84,6 +84,8 @@ struct Entry {
     task: AbortHandle,
     /// The result of the last attempt that counts.
     state: Option<Result<Redirection, Diagnosis>>,
+    /// The reason why it lacks the table for the daemon's absence.
+    incomplete: Option<Diagnosis>,
 }
 
 impl Drop for Entry {
@@ -135,7 +137,9 @@ impl Sandboxes {
 
     /// Returns the warning about the first container whose queries do not arrive.
     pub(super) fn failure(&self) -> Option<Diagnosis> {
-        lock(&self.entries).values().find_map(|it| it.state.as_ref()?.as_ref().err().cloned())
+        let failure =
+            |it: &Entry| it.state.as_ref()?.as_ref().err().or(it.incomplete.as_ref()).cloned();
+        lock(&self.entries).values().find_map(failure)
     }
 
     pub(super) fn hold(&self, path: &Path) -> Option<watch::Receiver<()>> {
@@ -163,8 +167,16 @@ pub(super) async fn adopt(shared: Arc<Shared>, address: IpAddr, path: PathBuf) {
         let addresses = Addresses::new(Mutex::new([address].into()));
         let serving = serve(shared.clone(), addresses.clone(), path.clone(), attempted);
         let task = shared.sandboxes.runtime.spawn(serving).abort_handle();
-        entries
-            .insert(path, Entry { addresses, holds: watch::Sender::default(), task, state: None });
+        entries.insert(
+            path,
+            Entry {
+                addresses,
+                holds: watch::Sender::default(),
+                task,
+                state: None,
+                incomplete: None,
+            },
+        );
     }
     // The sender is dropped.
     let _ = attempt.await;
@@ -207,8 +219,13 @@ async fn serve(
     tasks.spawn(server::serve_udp(server.clone(), Arc::new(udp)));
     tasks.spawn(server::serve_tcp(server, tcp, sandboxes.slots.clone()));
     sleep(START_TIME).await;
-    if let Some(Entry { state: Some(Ok(tables)), .. }) = lock(&sandboxes.entries).get_mut(&path) {
-        tables.complete();
+    if let Some(Entry { state: Some(Ok(tables)), incomplete, .. }) =
+        lock(&sandboxes.entries).get_mut(&path)
+    {
+        *incomplete = tables.complete().err().map(|error| {
+let effect = format!("the container with the address {address} may get partial answers while weft restarts");
+Diagnosis::new(format!("the kernel refuses a table ({error})")).context(effect).advise("update the kernel")
+});
     }
     broken.notified().await;
     warn!(%address, "{}", opener_ended());
