@@ -10,7 +10,7 @@ use weft_api::diagnosis::Diagnosis;
 use weft_api::policy::StoredObject;
 use weft_api::utc::parse_utc;
 use weft_desired::kubernetes::{ObjectId, Resource, StatusUpdate};
-use weft_gossip::{Member, Node, Time};
+use weft_gossip::{Node, Time};
 
 use super::ApiMode;
 use super::cache::{ApiObject, Cache, key_of};
@@ -105,10 +105,11 @@ impl ApiMode {
         }
     }
 
-    /// Returns the number of reachable members with a lower name. The node with rank 0 acts first.
+    /// Returns the number of reachable nodes of the cluster with a lower name. The node with rank 0 acts first.
     pub(super) fn rank(&self, node: &Node) -> u32 {
-        let is_lower = |it: &&Member| it.reachable && it.name < self.node_settings.name;
-        let count = node.members().iter().filter(is_lower).count();
+        let is_before =
+            |peer: &_| *peer < self.node_settings.name && node.topology().is_reachable(*peer);
+        let count = self.named_peers().map(|(peer, _)| peer).filter(is_before).count();
         u32::try_from(count).unwrap_or(u32::MAX)
     }
 }

@@ -131,3 +131,25 @@ fn copy_of_a_cluster_policy_has_the_addresses_of_the_nodes_that_it_selects() {
         );
     }
 }
+
+#[test]
+fn invalid_policy_causes_an_event_whatever_name_the_outsider_has() {
+    for (inside, outside) in [(0, 1), (1, 0)] {
+        let mut mesh = ApiMesh::new(2);
+        mesh.engines[usize::from(outside)] =
+            engine_with(outside + 1, Init::Observer, Restored::default(), |_| {});
+        mesh.connect();
+        mesh.run(5);
+        let odd =
+            policy("odd", json!({ "podSelector": {}, "ingress": [{ "from": [{ "x": 1 }] }] }));
+        let (engine, now) = (&mut mesh.engines[inside], mesh.now);
+        handle(engine, Event::Nodes(vec![mesh.nodes[inside].clone()]), now);
+        handle(engine, Event::Listed(Resource::NetworkPolicies, vec![odd]), now);
+        let updates = pass(engine, &mut BTreeMap::new(), now + Duration::from_secs(9)).updates;
+        assert!(
+            updates
+                .iter()
+                .any(|it| matches!(it, StatusUpdate::Warning { reason: "NotUnderstood", .. }))
+        );
+    }
+}
