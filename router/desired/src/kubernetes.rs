@@ -86,6 +86,13 @@ pub struct NodeInfo {
     pub labels: BTreeMap<String, String>,
 }
 
+impl NodeInfo {
+    /// Returns its addresses of both types, each once.
+    pub fn all_addresses(&self) -> impl Iterator<Item = &IpAddr> {
+        self.addresses.iter().chain(self.external.iter().filter(|it| !self.addresses.contains(it)))
+    }
+}
+
 /// Returns whether a Node with these labels has all those of a selector.
 pub fn selects(selector: &BTreeMap<String, String>, labels: &BTreeMap<String, String>) -> bool {
     selector.iter().all(|(key, value)| labels.get(key) == Some(value))

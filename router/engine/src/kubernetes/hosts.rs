@@ -21,9 +21,8 @@ pub(super) struct SelectableNode {
 }
 
 impl From<&NodeInfo> for SelectableNode {
-    fn from(NodeInfo { name, addresses, external, peer, labels, .. }: &NodeInfo) -> Self {
-        let others = external.iter().filter(|it| !addresses.contains(it));
-        let addresses = addresses.iter().chain(others).copied().collect();
+    fn from(node @ NodeInfo { name, peer, labels, .. }: &NodeInfo) -> Self {
+        let addresses = node.all_addresses().copied().collect();
         Self { name: name.clone(), peer: peer.clone(), labels: labels.clone(), addresses }
     }
 }

@@ -5,7 +5,7 @@
 //! is unreachable. A daemon publishes its mesh name on its Node only when it knows a ring ([`super::node_status`]), so
 //! such a peer may have one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use weft_api::diagnosis::{Diagnosis, few};
@@ -118,7 +118,7 @@ impl ApiMode {
         for range in &self.node_settings.ranges {
             let nodes = self.nodes.listed.iter().flat_map(BTreeMap::values);
             let inside = few(nodes.filter_map(|node| {
-                let address = node.addresses.iter().find(|address| range.contains(*address))?;
+                let address = node.all_addresses().find(|address| range.contains(*address))?;
                 Some(format!("{} ({address})", node.name))
             }));
             if !inside.is_empty() {
@@ -181,12 +181,12 @@ impl ApiMode {
         let port = self.node_settings.port;
         let target = |ip: &IpAddr| SocketAddr::new(*ip, port).to_string();
         let others = self.nodes.others(&self.settings.node);
-        let found = others.flat_map(|node| node.addresses.iter().map(target)).collect();
+        let found = others.flat_map(|node| node.all_addresses().map(target)).collect();
         connector.set_discovered_targets(found, now);
         // One connection serves all addresses of a Node.
         for node in self.nodes.others(&self.settings.node) {
             let Some(Ok(peer)) = node.peer.as_deref().map(str::parse) else { continue };
-            node.addresses.iter().for_each(|ip| connector.set_peer_at(target(ip), peer));
+            node.all_addresses().for_each(|ip| connector.set_peer_at(target(ip), peer));
         }
         self.update_deleted_nodes(now);
     }
@@ -211,8 +211,16 @@ impl ApiMode {
             .map(|(peer, node)| (peer, node.to_owned()))
             .collect();
         let nodes = self.nodes.others(&self.settings.node).count();
-        let found = connector.discovered_targets();
-        let given = crate::count_targets(&(connector.targets() - found));
+        // The operator may have given Nodes as peers too.
+        let all = self.nodes.listed.iter().flat_map(BTreeMap::values);
+        let hosts: BTreeSet<_> = all
+            .flat_map(|node| node.all_addresses().map(IpAddr::to_string).chain([node.name.clone()]))
+            .collect();
+        let is_outside = |target: &&String| {
+            !hosts.contains(crate::link::host_of_target(target).trim_matches(['[', ']']))
+        };
+        let given =
+            crate::count_targets(&connector.targets().iter().filter(is_outside).cloned().collect());
         let known = self.nodes.listed.is_some() && unreachable_peers.is_empty();
         let count = known.then_some(nodes + given);
         self.nodes.unreachable_peers = unreachable_peers;

@@ -142,3 +142,20 @@ fn node_publishes_its_status_once_it_knows_a_ring() {
         [down("the data plane has stopped")]
     );
 }
+
+#[test]
+fn external_addresses_are_dialled_and_each_node_votes_once() {
+    let mut mesh = ApiMesh::new(2);
+    for (node, n) in mesh.nodes.iter_mut().zip(1..) {
+        node.external = vec![[192, 0, 2, n].into()];
+    }
+    for engine in &mut mesh.engines {
+        let peers = ["192.0.2.1:6783", "10.0.0.2:6783", "n1:6783", "n2:6783"].map(str::to_owned);
+        call(|caller| engine.connect(caller, peers.into(), false, mesh.now));
+    }
+    mesh.connect();
+    (0..2).for_each(|at| mesh.list(at));
+    mesh.run(30);
+    assert!(mesh.engines[0].status(mesh.now).router.targets.contains(&"192.0.2.2:6783".to_owned()));
+    assert_eq!(mesh.rings(), 1);
+}
