@@ -38,7 +38,7 @@ pub use reread::{Reread, Values};
 pub use resolve::read_secrets;
 pub use resolve::{MAX_FILE, Problems, Sources};
 pub use value::{AutoOr, DnsMode, NodeTraffic, OffOr, PolicyEstablished, Ranges};
-pub use value::{join_token, ranges};
+pub use value::{join_token, ranges, spare_ranges};
 
 // The headings of the settings.
 const JOINING: &str = "Join a mesh";

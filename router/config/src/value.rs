@@ -323,6 +323,14 @@ pub fn ranges(text: &str) -> Result<Ranges, String> {
     Ok(ranges)
 }
 
+/// Returns the ranges that a cluster gets if it names none, the preferred one first.
+pub fn spare_ranges() -> impl Iterator<Item = IpNet> {
+    const SECOND_BYTES: [u8; 12] = [32, 64, 48, 80, 112, 128, 144, 160, 176, 192, 208, 224];
+    let of_length =
+        |length| SECOND_BYTES.map(|second| IpNet::new([10, second, 0, 0].into(), length));
+    [12, 16].into_iter().flat_map(of_length).flatten()
+}
+
 /// Parses an address range for Pods: a [`network`] with a suitable size and type.
 ///
 /// A range smaller than a /29 has no addresses left after a few nodes have a block each. A range

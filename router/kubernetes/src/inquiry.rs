@@ -60,7 +60,11 @@ impl Inquiry {
         let api = self.get_optional(&format!("{slices}/kubernetes")).await?;
         let ports = api["ports"].as_array().into_iter().flatten();
         let api_ports = ports.filter_map(|it| it["port"].as_u64()?.try_into().ok()).collect();
-        Ok(ClusterRanges { api_ports, ..cluster_ranges(&kubeadm, &proxy, &services) })
+        let mut ranges = cluster_ranges(&kubeadm, &proxy, &services);
+        if proxy["data"]["config.conf"].is_null() {
+            ranges.proxy = crate::proxy_ranges().await.unwrap_or_default();
+        }
+        Ok(ClusterRanges { api_ports, ..ranges })
     }
 
     /// Returns the identity of the cluster: the UID of the namespace `kube-system`.

@@ -48,6 +48,7 @@ mod kubernetes;
 mod node;
 mod objects;
 mod pending;
+mod proxy;
 mod publish;
 mod rollout;
 mod watch;
@@ -56,6 +57,7 @@ mod watch_counter;
 pub use access::{Access, Settings};
 pub use inquiry::{Inquiry, MeshRanges};
 pub use kubernetes::Kubernetes;
+pub use proxy::proxy_ranges;
 pub use rollout::Rollout;
 pub use weft_desired::kubernetes::{
     ClusterRanges, Event, NodeInfo, Object, ObjectId, PEER_ANNOTATION, Resource, StatusUpdate,

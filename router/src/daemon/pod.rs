@@ -4,9 +4,11 @@
 //! writing files in a directory of the Pod, and each probe empties the one that it has read.
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use ipnet::IpNet;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
@@ -14,7 +16,7 @@ use weft_api::diagnosis::{Diagnosis, Fix};
 use weft_config::conflists::preferred_configurations;
 use weft_config::{Config, Declared, Pairs};
 use weft_engine::{Kind, SavedKubernetes};
-use weft_kubernetes::{Access, Inquiry, MeshRanges, Rollout};
+use weft_kubernetes::{Access, ClusterRanges, Inquiry, MeshRanges, Rollout};
 
 use super::error::LaunchError;
 use super::reset::start_afresh;
@@ -216,14 +218,50 @@ async fn ask_for_ranges(api: &Inquiry, node: &str) -> Result<Option<String>, Dia
         MeshRanges::Published(ranges) => Some(ranges),
         MeshRanges::Unpublished => None,
         MeshRanges::NoMesh => {
-            let cluster = api.cluster_ranges().await?;
-            let candidates = [cluster.proxy, cluster.pods];
-            candidates.iter().find(|ranges| !ranges.is_empty()).map(|ranges| listed(ranges))
+            let mut cluster = api.cluster_ranges().await?;
+            // Before Kubernetes 1.33, this address may be all that is known of the Services.
+            let service = std::env::var("KUBERNETES_SERVICE_HOST")
+                .ok()
+                .and_then(|it| it.parse::<IpAddr>().ok());
+            cluster.services.extend(service.map(IpNet::from));
+            Some(listed(&new_ranges(cluster)?))
         }
     })
 }
 
+/// Returns the ranges of a new mesh. Each node decides alone, so they depend only on what is the same for all.
+fn new_ranges(
+    ClusterRanges { proxy, pods, services, .. }: ClusterRanges,
+) -> Result<Vec<IpNet>, Diagnosis> {
+    let is_free =
+        |range: &IpNet| !services.iter().any(|it| it.contains(range) || range.contains(it));
+    let mut candidates =
+        [proxy, pods].into_iter().chain(weft_config::spare_ranges().map(|range| vec![range]));
+    let found = candidates.find(|ranges| !ranges.is_empty() && ranges.iter().all(is_free));
+    found.ok_or_else(|| {
+        Diagnosis::new("the Services leave no room in 10.0.0.0/8").advise("set ipalloc-range")
+    })
+}
+
 /// Returns ranges as `--ipalloc-range` takes them.
-pub(super) fn listed(ranges: &[ipnet::IpNet]) -> String {
+pub(super) fn listed(ranges: &[IpNet]) -> String {
     ranges.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_mesh_avoids_the_services() {
+        let chosen = |proxy: &str, services: &str| {
+            let [proxy, services] = [proxy, services].map(|text| Vec::from_iter(text.parse()));
+            new_ranges(ClusterRanges { proxy, services, ..ClusterRanges::default() })
+                .map(|it| listed(&it))
+        };
+        assert_eq!(chosen("", "10.96.0.0/12").unwrap(), "10.32.0.0/12");
+        assert_eq!(chosen("", "10.43.0.1/32").unwrap(), "10.64.0.0/12");
+        assert_eq!(chosen("10.42.0.0/16", "10.43.0.0/16").unwrap(), "10.42.0.0/16");
+        assert!(chosen("10.42.0.0/16", "10.0.0.0/8").is_err());
+    }
 }

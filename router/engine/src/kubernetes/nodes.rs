@@ -135,7 +135,7 @@ impl ApiMode {
                      that use a Service"
                 );
                 warnings.push(Diagnosis::new(cause).advise(format!(
-                    "set clusterCIDR in the ConfigMap kube-proxy to {range}, and restart kube-proxy; weft notices that \
+                    "set clusterCIDR in the ConfigMap kube-proxy to {range}, or its flag --cluster-cidr, and restart kube-proxy; weft notices that \
                      within five minutes, or at its next start"
                 )));
             }
