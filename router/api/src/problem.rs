@@ -208,7 +208,7 @@ SameContainer = "same-container",
     Isolated = "isolated",
     /// The Nodes of Kubernetes and the nodes of the mesh do not match.
     KubernetesNode = "kubernetes-node",
-    /// The mesh's ranges contain addresses that the cluster uses otherwise.
+    /// The mesh's ranges contain addresses that the cluster uses otherwise, or lack those of Pods.
     KubernetesRange = "kubernetes-range",
     /// A member outside the cluster lacks the cluster's policies.
     KubernetesPolicies = "kubernetes-policies",

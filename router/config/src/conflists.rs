@@ -10,12 +10,11 @@ pub const CONFLIST: &str = "10-weft.conflist";
 /// The file extensions of network configurations that runtimes recognise (`ConfFiles` in libcni).
 const CONFIGURATIONS: [&str; 3] = ["conf", "conflist", "json"];
 
-/// Returns the sorted names of the configurations that runtimes prefer to Weft's, because they use
-/// the first file by name.
+/// Returns the sorted names of all configurations.
 ///
 /// # Errors
 /// The directory cannot be read.
-pub fn preferred_configurations(dir: &Path) -> io::Result<Vec<String>> {
+pub fn configurations(dir: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(dir)? {
         // Names that are not UTF-8 are not considered.
@@ -23,11 +22,22 @@ pub fn preferred_configurations(dir: &Path) -> io::Result<Vec<String>> {
         let is_network = Path::new(&name)
             .extension()
             .is_some_and(|end| CONFIGURATIONS.iter().any(|known| end == *known));
-        if is_network && !name.starts_with('.') && name.as_str() < CONFLIST {
+        if is_network && !name.starts_with('.') {
             names.push(name);
         }
     }
     names.sort();
+    Ok(names)
+}
+
+/// Returns the sorted names of the configurations that runtimes prefer to Weft's, because they use
+/// the first file by name.
+///
+/// # Errors
+/// The directory cannot be read.
+pub fn preferred_configurations(dir: &Path) -> io::Result<Vec<String>> {
+    let mut names = configurations(dir)?;
+    names.retain(|name| name.as_str() < CONFLIST);
     if names.first().is_some_and(|first| delegates_to_weft(&dir.join(first))) {
         names.clear();
     }

@@ -93,6 +93,14 @@ impl Inquiry {
         self.node(name, METADATA).await.map(|node| labels(&node))
     }
 
+    /// Returns whether a Node is Ready, which it is only if its runtime has a network.
+    ///
+    /// # Errors
+    /// The API server does not answer, refuses, or has no such Node.
+    pub async fn is_ready(&self, name: &str) -> Result<bool, Diagnosis> {
+        self.node(name, WHOLE).await.map(|node| crate::node::is_ready(&node))
+    }
+
     /// Shows on a Node why its daemon cannot start. `is_alone` is false if another daemon runs there.
     ///
     /// # Errors

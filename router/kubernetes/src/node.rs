@@ -90,9 +90,13 @@ fn info(object: &Object) -> NodeInfo {
         addresses: if internal.is_empty() { external.clone() } else { internal },
         external,
         peer: annotation(value, PEER_ANNOTATION),
-        is_ready: condition(value, "Ready").is_some_and(|it| it.status == "True"),
+        is_ready: is_ready(value),
         labels: labels(value),
     }
+}
+
+pub(crate) fn is_ready(node: &Value) -> bool {
+    condition(node, "Ready").is_some_and(|it| it.status == "True")
 }
 
 pub(crate) fn labels(node: &Value) -> BTreeMap<String, String> {

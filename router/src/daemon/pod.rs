@@ -13,7 +13,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 use weft_api::diagnosis::{Diagnosis, Fix};
-use weft_config::conflists::preferred_configurations;
+use weft_config::conflists::{configurations, preferred_configurations};
 use weft_config::{Config, Declared, Pairs};
 use weft_engine::{Kind, SavedKubernetes};
 use weft_kubernetes::{Access, ClusterRanges, Inquiry, MeshRanges, Rollout};
@@ -133,28 +133,51 @@ pub(super) async fn stand_by(config: &Config) -> Result<Infallible, LaunchError>
     }
 }
 
+/// Returns the reason why the runtime would not give its Pods to Weft.
+async fn other_network(api: &Inquiry, node: &str) -> Result<Option<Diagnosis>, Diagnosis> {
+    let waits = |network: &str| {
+        Diagnosis::new(format!("weft waits, because the Pods of this node use {network}"))
+            .fix(Fix::with("move the cluster to weft", "weft-cluster migrate"))
+    };
+    let dir = Path::new(CONFLISTS);
+    if let Some(file) = preferred_configurations(dir).unwrap_or_default().first() {
+        let delete = Fix::manual("delete that file on the node").only_if("that network is gone");
+        return Ok(Some(waits(&format!("the network in {file}")).fix(delete)));
+    }
+    let is_elsewhere =
+        configurations(dir).is_ok_and(|all| all.is_empty()) && api.is_ready(node).await?;
+    Ok(is_elsewhere.then(|| {
+waits("another network, whose configuration is in another directory, such as the Flannel of k3s")
+.fix(Fix::manual("set cniConfDir and cniBinDir").only_if("the runtime always uses other directories"))
+}))
+}
+
 /// Changes nothing on the host as long as its Pods use another network. The Pod's probe and the Node say why.
 pub(super) async fn wait_for_other_network(config: &Config) -> Result<(), LaunchError> {
-    let other = || preferred_configurations(Path::new(CONFLISTS)).ok()?.into_iter().next();
-    if other().is_none() {
+    let (api, node) = (inquiry(config)?, config.node_object());
+    let mut found = other_network(&api, node).await;
+    if found == Ok(None) {
         return Ok(());
     }
     let mut terminate = signal(SignalKind::terminate()).map_err(LaunchError::Signal)?;
-    let (api, mut logged, mut is_reported) = (inquiry(config)?, String::new(), false);
-    while let Some(file) = other() {
-        let why = Diagnosis::new(format!(
-            "weft waits, because the Pods of this node use the network in {file}"
-        ))
-        .fix(Fix::with("move the cluster to weft", "weft-cluster migrate"))
-        .fix(Fix::manual("delete that file on the node").only_if("that network is gone"));
-        report_waiting(&mut logged, why.to_string());
-        is_reported =
-            is_reported || api.report_failure(config.node_object(), why, true).await.is_ok();
+    let (mut logged, mut is_reported) = (String::new(), false);
+    loop {
+        match found {
+            Ok(None) => return Ok(()),
+            Ok(Some(why)) => {
+                report_waiting(&mut logged, why.to_string());
+                is_reported = is_reported || api.report_failure(node, why, true).await.is_ok();
+            }
+            Err(why) => report_waiting(
+                &mut logged,
+                format!("cannot ask whether this node has a network: {why}"),
+            ),
+        }
         if timeout(INTERVAL, terminate.recv()).await.is_ok() {
             return Err(LaunchError::StoodBy);
         }
+        found = other_network(&api, node).await;
     }
-    Ok(())
 }
 
 /// Returns the labels of the daemon's Node, or the `saved` ones if the API server does not answer in time.

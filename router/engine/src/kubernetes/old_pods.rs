@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use weft_api::diagnosis::{Diagnosis, Fix, few};
 use weft_crypto::PeerName;
 use weft_policy::{Pod, PodGroup};
 
@@ -13,6 +14,23 @@ impl ApiMode {
     /// Returns whether the cluster moves from another network.
     pub(super) fn is_moving(&self) -> bool {
         !self.settings.old_ranges.is_empty()
+    }
+
+    /// Returns a warning if Pods of this Node have their addresses from another network, although the cluster does not move.
+    pub(super) fn foreign_pods(&self) -> Option<Diagnosis> {
+        let ranges = || self.node_settings.ranges.iter().chain(&self.settings.old_ranges);
+        let pods = few(self.cache.pods.iter().filter_map(|(key, known)| {
+            let (_, addresses) = known.place().filter(|(node, _)| *node == self.settings.node)?;
+            let address =
+                addresses.first().filter(|it| !ranges().any(|range| range.contains(*it)))?;
+            Some(format!("{}/{} at {address}", key.namespace, key.name))
+        }));
+        (!pods.is_empty()).then(|| {
+let cause = format!("Pods of this node have addresses of another network, so weft neither encrypts nor filters their traffic ({pods})");
+Diagnosis::new(cause)
+.fix(Fix::with("move the cluster to weft", "weft-cluster migrate"))
+.fix(Fix::manual("create these Pods again").only_if("that network is gone"))
+})
     }
 
     /// Returns the running Pods that have an address in the old ranges, each with the peer of its Node if that is known.

@@ -59,6 +59,7 @@ impl ApiMode {
         }
         warnings.extend(Code::KubernetesNode.each(self.deleted_node_warnings(gossip)));
         warnings.extend(Code::KubernetesRange.each(self.overlaps()));
+        warnings.extend(Code::KubernetesRange.each(self.foreign_pods()));
         warnings.extend(Code::InvalidPolicy.each(self.faults()));
         warnings.extend(Code::KubernetesApi.each(self.publish_error.clone()));
         warnings

@@ -178,3 +178,22 @@ fn writes_follow_the_change_and_a_restart_has_it() {
         engine.kubernetes.as_mut().unwrap().unsaved_state().unwrap();
     assert_eq!(after_restart(&disk), [true; 3]);
 }
+
+#[test]
+fn running_pod_of_another_network_causes_a_warning() {
+    let (mut engine, ..) = start(Vec::new());
+    for (address, phase, warns) in [
+        ("10.244.0.5", "Running", true),
+        ("10.244.0.5", "Failed", false),
+        ("10.32.0.5", "Running", false),
+    ] {
+        let mut web = pod("web", 1, json!({}), phase);
+        web.value["status"]["podIPs"] = json!([{ "ip": address }]);
+        handle(&mut engine, Event::Applied(Resource::Pods, web), at(2));
+        assert_eq!(
+            warnings(&engine, at(2)).concat().contains("(prod/web at 10."),
+            warns,
+            "{address} {phase}"
+        );
+    }
+}
