@@ -109,6 +109,8 @@ pub struct ClusterRanges {
     pub services: Vec<IpNet>,
     /// The ports at which the API servers listen.
     pub api_ports: Vec<u16>,
+    /// The further ports by which this distribution starts and repairs a node.
+    pub boot_ports: Vec<u16>,
 }
 
 /// An event from the API server.

@@ -135,6 +135,8 @@ pub struct NodeRoutes {
     pub mesh_ports: Vec<u16>,
     /// The TCP ports that must work while the mesh is down.
     pub control_ports: Vec<u16>,
+    /// Those that must work only for the host itself.
+    pub boot_ports: Vec<u16>,
 }
 
 impl NetworkState {

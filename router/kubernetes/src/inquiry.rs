@@ -64,7 +64,8 @@ impl Inquiry {
         if proxy["data"]["config.conf"].is_null() {
             ranges.proxy = crate::proxy_ranges().await.unwrap_or_default();
         }
-        Ok(ClusterRanges { api_ports, ..ranges })
+        let nodes = self.get_optional("/api/v1/nodes?limit=1").await?;
+        Ok(ClusterRanges { api_ports, boot_ports: boot_ports(&nodes["items"][0]), ..ranges })
     }
 
     /// Returns the identity of the cluster: the UID of the namespace `kube-system`.
@@ -178,6 +179,15 @@ fn items(list: &Value) -> &[Value] {
     list["items"].as_array().map_or(&[], Vec::as_slice)
 }
 
+/// Returns the ports of Talos's apid and trustd, or of MicroK8s's cluster agent. In other clusters, other programs use them.
+fn boot_ports(node: &Value) -> Vec<u16> {
+    match node["status"]["nodeInfo"]["osImage"].as_str() {
+        Some(system) if system.starts_with("Talos") => vec![50_000, 50_001],
+        _ if labels(node).contains_key("microk8s.io/cluster") => vec![25_000],
+        _ => Vec::new(),
+    }
+}
+
 fn mesh_ranges(nodes: &Value, own: &str) -> MeshRanges {
     let is_member = |node: &&Value| {
         node["metadata"]["name"] != own && annotation(node, PEER_ANNOTATION).is_some()
@@ -209,7 +219,7 @@ fn cluster_ranges(kubeadm: &Value, proxy: &Value, services: &Value) -> ClusterRa
         } else {
             listed
         },
-        api_ports: Vec::new(),
+        ..ClusterRanges::default()
     }
 }
 
@@ -252,6 +262,16 @@ mod tests {
         assert_eq!(
             cluster_ranges(&json!(7), &json!([]), &json!({"items": [1]})),
             ClusterRanges::default()
+        );
+    }
+
+    #[test]
+    fn ports_of_a_distribution_count_only_there() {
+        let on = |system| boot_ports(&json!({"status": {"nodeInfo": {"osImage": system}}}));
+        assert_eq!((on("Talos (v1.12.0)"), on("Debian")), (vec![50_000, 50_001], Vec::new()));
+        assert_eq!(
+            boot_ports(&json!({"metadata": {"labels": {"microk8s.io/cluster": "true"}}})),
+            [25_000]
         );
     }
 

@@ -90,6 +90,7 @@ impl ApiMode {
         Some(ClusterView {
             addresses: addresses.collect(),
             api_ports: api_ports.clone(),
+            boot_ports: self.cluster_ranges.boot_ports.clone(),
             services: self.cluster_ranges.services.clone(),
             old_pods: self.old_addresses(),
             exits: self.settings.exits.iter().map(exit).collect(),

@@ -17,6 +17,9 @@ use crate::{Mesh, NodeTraffic, Pods};
 const API_PORT: u16 = 6443;
 const ETCD_PORTS: [u16; 2] = [2379, 2380];
 
+/// The ports of RKE2's supervisor and of MicroK8s's datastore. Without them, these start no kubelet, and so no daemon.
+const BOOT_PORTS: [u16; 2] = [9345, 19_001];
+
 /// What the networks need of a cluster.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterView {
@@ -24,6 +27,8 @@ pub(crate) struct ClusterView {
     pub(crate) addresses: BTreeMap<PeerName, Vec<IpAddr>>,
     /// The ports of the API servers, as far as they are known.
     pub(crate) api_ports: Vec<u16>,
+    /// See [`weft_desired::kubernetes::ClusterRanges::boot_ports`].
+    pub(crate) boot_ports: Vec<u16>,
     /// The ranges of the Services, as far as they are known.
     pub(crate) services: Vec<IpNet>,
     /// The addresses of the Pods on the network from which the cluster moves, each with its peer.
@@ -131,6 +136,10 @@ impl Networks {
             control_ports: BTreeSet::from_iter(control_ports).into_iter().collect(),
             ..NodeRoutes::default()
         };
+        // In the other modes, the host takes the mesh only where it has no other way.
+        if self.node_traffic() == NodeTraffic::All {
+            nodes.boot_ports = [&BOOT_PORTS[..], &self.cluster.boot_ports].concat();
+        }
         for (address, peer) in self.other_nodes(mesh, &own) {
             let (prefix, all) = (IpNet::from(address), vec![peer]);
             let place =

@@ -170,7 +170,9 @@ impl Engine {
         port: &PortSpec,
     ) -> Option<HopReply> {
         let nodes = self.networks.state().nodes.as_ref()?;
-        let is_control = matches!(port, PortSpec::Number(port, Protocol::Tcp) if nodes.control_ports.contains(port));
+        let is_in = |ports: &[u16]| matches!(port, PortSpec::Number(port, Protocol::Tcp) if ports.contains(port));
+        let is_control =
+            is_in(&nodes.control_ports) || matches!(entry, Entry::Host) && is_in(&nodes.boot_ports);
         let (diverted, is_translated) = match entry {
             Entry::Host => (&nodes.for_host, true),
             Entry::RoutedPod => (&nodes.for_pods, nodes.masquerades),

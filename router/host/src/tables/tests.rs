@@ -136,6 +136,7 @@ fn node_of_kubernetes() {
         masquerades: true,
         mesh_ports: vec![6783],
         control_ports: vec![2379, 2380, 6443],
+        ..Default::default()
     };
     let state = NetworkState { host: Some(HOST), nodes: Some(nodes), ..NetworkState::default() };
     insta::assert_snapshot!(script(networks(BRIDGE, &ranges(), &state, true).map(Option::unwrap)));

@@ -119,5 +119,7 @@ fn connections_to_nodes_take_the_mesh_and_keep_their_source() {
     });
     (1..=2).for_each(|host| drop(lab.ok(["kill", &host.to_string()])));
     lab.shell(2, &api);
+    lab.shell(1, "iptables -t nat -A PREROUTING -p tcp --dport 9345 -j REDIRECT --to-ports 80");
+    lab.shell(2, &format!("socat -u /dev/null TCP:{}:9345,connect-timeout=20", ONE[0]));
     assert!(!lab.is_readable(2, || assert!(super::ask(&hosts[1], ONE[0]).is_err())));
 }

@@ -89,8 +89,8 @@ fn add_nodes(table: &mut Builder, bridge: &str, ranges: &[IpNet], nodes: &NodeRo
         table.rule(NEW, format!("{from} {ip} saddr {others} {to_own} goto {MARK}"));
         // Without a range for Pods, kube-proxy leaves the Node's address on the connections of its host.
         table.rule(NEW, format!("{from} {ip} saddr {others} {ip} daddr {range} goto {MARK}"));
-        for chain in [NEW, OWN_NEW] {
-            let ports = listed(&nodes.control_ports);
+        for (chain, further) in [(NEW, &[][..]), (OWN_NEW, &nodes.boot_ports)] {
+            let ports = listed(&[&nodes.control_ports, further].concat());
             table.rule(chain, format!("{ip} daddr {others} tcp dport {ports} return"));
         }
         table.rule(NEW, format!("{from} {ip} saddr {range} {ip} daddr {for_pods} goto {MARK}"));
