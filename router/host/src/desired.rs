@@ -24,6 +24,7 @@ use crate::kernel_paths::KernelPaths;
 use crate::networks::{NetworkRoutes, guard_range};
 use crate::pod_ports::Ports;
 use crate::policy::OptionalTables;
+use crate::presence::Presence;
 use crate::repairs::Repairs;
 use crate::spare_router::SpareRouter;
 use crate::sysctl::is_rp_filter_strict;
@@ -84,6 +85,7 @@ pub struct DesiredHost {
     /// The error of the last update of these routes, if it failed.
     networks_failure: Option<Diagnosis>,
     ports: Ports,
+    presence: Presence,
     /// Whether one of them may have got an address.
     has_port_addresses: bool,
     disconnect: Option<(u64, Vec<DisconnectedPort>)>,
@@ -127,6 +129,7 @@ impl DesiredHost {
             networks: NetworkRoutes::default(),
             networks_failure: None,
             ports: Ports::default(),
+            presence: Presence::default(),
             has_port_addresses: false,
             disconnect: None,
             kernel_paths: None,
@@ -260,6 +263,7 @@ impl DesiredHost {
             self.is_stale |= Forwarding::read(&self.addresses) != self.forwarding;
         }
         if self.is_stale || self.awaits_tables || self.networks_failure.is_some() {
+            self.presence = Presence::default();
             let result = self.reconcile_host(tables).await.map_err(|error| error.diagnosis());
             // Pods reach each other without these routes, so the node stays ready.
             let has_address = self.host.as_ref().is_none_or(|host| !host.addresses.is_empty());
@@ -289,6 +293,9 @@ impl DesiredHost {
             let removed = port_addresses::remove(self.bridge.handle(), &mut self.repairs).await;
             self.has_port_addresses = removed.is_err();
             ports = ports.and(removed);
+        }
+        if self.host.as_ref().is_some_and(|host| host.has_services && host.published.is_some()) {
+            self.presence.update(&self.bridge, self.ports.wired()).await;
         }
         let news = self.ports.take_news();
         let new_ports = news.iter().map(|(name, _)| name.clone()).collect();

@@ -13,6 +13,7 @@
 //! | `addresses`, `forwarding`, `announce`, `sysctl` | the host's addresses; forwarding for Pods alone; routes for routing daemons |
 //! | `spare_router`, `frr`, `port_addresses` | the side effects of IPv6 forwarding; the addresses that dhcpcd gives to ports |
 //! | [`bridge_filter`] | the kernel module that lets nftables see bridged packets |
+//! | `presence` | the routes by which rules see that all Pods and the daemon are gone |
 //! | `kernel_paths` | VXLAN and plain routes |
 //! | `routes`, `route_watch`, `foreign_rules` | the routes and routing rules of other software |
 //! | `dump` | reads long listings and notifications in bounded memory |
@@ -54,6 +55,7 @@ mod orphans;
 mod pod_ports;
 pub mod policy;
 mod port_addresses;
+mod presence;
 mod reconciler;
 mod repairs;
 mod route_watch;

@@ -99,6 +99,13 @@ impl Ports {
         }
     }
 
+    /// Returns the indices of the ports that are set up.
+    pub(crate) fn wired(&self) -> Vec<u32> {
+        let index =
+            |known: &Known| if let State::Wired(index) = known.state { Some(index) } else { None };
+        self.ports.iter().flat_map(BTreeMap::values).filter_map(index).collect()
+    }
+
     /// Returns whether any port is stale.
     pub(crate) fn is_stale(&self) -> bool {
         !self.stale.is_empty()

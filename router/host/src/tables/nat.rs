@@ -29,6 +29,9 @@ pub(crate) fn host_nat(
     }
     if let Some(ports) = &host.published {
         super::published::add(&mut table, bridge, &addresses, ports, &host.siblings);
+        if host.has_services && rewrites {
+            table.chain("published").splice(..0, crate::presence::return_if_deserted());
+        }
     }
     // A new VPN takes the packets for the mesh until Weft's routing rules have moved. NAT would then forget a
     // connection that has the bridge's address, such as one to a NodePort.
