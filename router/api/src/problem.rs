@@ -138,6 +138,8 @@ codes! {
     DnsBlocked = "dns-blocked",
     /// The host's firewall drops packets from Pods to other networks.
     OutsideBlocked = "outside-blocked",
+    /// The host's firewall judges the connections of other Nodes differently because they take the mesh.
+    NodeFirewall = "node-firewall",
     /// The host has dropped new connections that the policies allow. This is only ever a note.
     ConnectionsDropped = "connections-dropped",
     /// A route of the host overlaps the mesh's ranges.

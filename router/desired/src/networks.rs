@@ -125,6 +125,8 @@ pub struct NodeRoutes {
     pub own: Vec<IpAddr>,
     /// The addresses of the other Nodes that accept such connections.
     pub others: BTreeSet<IpAddr>,
+    /// Those of them that are reached without the mesh too.
+    pub near: BTreeSet<IpAddr>,
     /// Those of them that Pods reach through the mesh.
     pub for_pods: BTreeSet<IpAddr>,
     /// Those of them that the host reaches through the mesh.

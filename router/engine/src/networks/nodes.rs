@@ -158,6 +158,7 @@ impl Networks {
                 NodeTraffic::Auto | NodeTraffic::Off => !is_reached && mesh.is_alive(peer),
             };
             nodes.others.insert(address);
+            nodes.near.extend((is_reached && !is_trusted).then_some(address));
             nodes.for_pods.extend((!is_trusted).then_some(address));
             nodes.for_host.extend(for_host.then_some(address));
         }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use ipnet::IpNet;
 use weft_api::diagnosis::Fix;
-use weft_api::trace::{LegEnd, Rule};
+use weft_api::trace::{LegEnd, Rule, Tuple};
 use weft_layout::rules::FamilyWords;
 
 use super::{Chain, Place, legacy_program};
@@ -128,6 +128,38 @@ impl Owner {
                 Fix::run([&format!("{insert} iifname {bridge} th dport 53 accept")])
             }
         }
+    }
+
+    /// Returns the commands that accept or drop the connections from another Node to a port, if they take the mesh.
+    pub(super) fn decide_for_node(&self, bridge: &str, tuple: Tuple, accepts: bool) -> Fix {
+        let (from, port, protocol) = (tuple.source.ip(), tuple.destination.port(), tuple.protocol);
+        let FamilyWords { ip, nfproto, .. } = FamilyWords::of(from);
+        let [verdict, of_ufw] = if accepts { ["accept", "allow"] } else { ["drop", "deny"] };
+        let command = match self {
+            Self::Firewalld => {
+                let zone = format!(
+                    "$(firewall-cmd --get-zone-of-interface={bridge} 2>/dev/null || firewall-cmd --get-default-zone)"
+                );
+                let rule = format!(
+                    "rule family={nfproto} source address={from} port port={port} protocol={protocol} {verdict}"
+                );
+                return Fix::run([
+                    &format!("firewall-cmd --permanent --zone={zone} --add-rich-rule='{rule}'"),
+                    RELOAD,
+                ]);
+            }
+            Self::Ufw => format!(
+                "ufw prepend {of_ufw} in on {bridge} proto {protocol} from {from} to any port {port}"
+            ),
+            Self::Iptables(insert) => format!(
+                "{insert} -i {bridge} -s {from} -p {protocol} --dport {port} -j {}",
+                verdict.to_uppercase()
+            ),
+            Self::Nft(insert) => format!(
+                "{insert} iifname {bridge} {ip} saddr {from} {protocol} dport {port} {verdict}"
+            ),
+        };
+        Fix::run([&command])
     }
 
     /// Returns the commands that accept packets to a UDP port.

@@ -16,6 +16,7 @@
 //! | `nft` | chains of nftables, which includes `iptables` in its present form |
 //! | `legacy` | chains of `iptables-legacy` |
 //! | `input` | tests whether the packets of other nodes pass, for `weft check` |
+//! | `nodes` | tests whether the connections of other Nodes fare alike with and without the mesh |
 //! | `passage`, `traffic` | tests with real packets whether those of Pods pass the host |
 
 mod advice;
@@ -24,6 +25,7 @@ mod explain;
 pub(crate) mod input;
 mod legacy;
 mod nft;
+pub(crate) mod nodes;
 pub(crate) mod passage;
 mod traffic;
 
@@ -98,6 +100,8 @@ struct Rule {
     from_bridge: bool,
     /// Whether it requires that the packet goes to the bridge.
     to_bridge: bool,
+    /// Whether it looks at the interface from which the packet comes. Only nftables tells that.
+    reads_interface: bool,
     /// Whether it has other conditions.
     is_conditional: bool,
     verdict: Verdict,

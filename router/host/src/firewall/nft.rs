@@ -17,11 +17,14 @@ const CHAIN_HOOK: u16 = 4;
 const CHAIN_POLICY: u16 = 5;
 const CHAIN_TYPE: u16 = 7;
 const HOOK_NUMBER: u16 = 1;
+pub(super) const PREROUTING: u32 = 0;
+pub(super) const INPUT: u32 = 1;
 const FORWARD: u32 = 2;
 const RULE_HANDLE: u16 = 3;
 const RULE_COMMENT: u16 = 7;
 const EXTENSION_NAME: u16 = 1;
 const META_KEY: u16 = 2;
+const KEY_FROM_INDEX: u32 = 4;
 const KEY_FROM: u32 = 6;
 const KEY_TO: u32 = 7;
 const COMPARISON: u16 = 2;
@@ -39,6 +42,15 @@ const ACCEPT: u32 = 1;
 
 /// Returns the base chains of other software for forwarded packets.
 pub(super) fn chains(netlink: &mut Netfilter, bridge: &str) -> io::Result<Vec<Chain>> {
+    chains_at(netlink, bridge, &[FORWARD])
+}
+
+/// Returns the filters of other software at some hooks.
+pub(super) fn chains_at(
+    netlink: &mut Netfilter,
+    bridge: &str,
+    hooks: &[u32],
+) -> io::Result<Vec<Chain>> {
     let mut chains = Vec::new();
     for (family, code, is_ipv4, is_ipv6) in FAMILIES {
         let ask = |message| Request::tables(message, DUMP, code);
@@ -47,7 +59,10 @@ pub(super) fn chains(netlink: &mut Netfilter, bridge: &str) -> io::Result<Vec<Ch
             let hook = find(chain, CHAIN_HOOK).and_then(|hook| number(hook, HOOK_NUMBER));
             let table = text(chain, TABLE);
             let is_filter = find(chain, CHAIN_TYPE) == Some(b"filter\0");
-            if hook == Some(FORWARD) && is_filter && !table.starts_with("weft_") {
+            if hook.is_some_and(|hook| hooks.contains(&hook))
+                && is_filter
+                && !table.starts_with("weft_")
+            {
                 let drops = number(chain, CHAIN_POLICY) == Some(DROP);
                 found.push((table, text(chain, CHAIN_NAME), drops));
             }
@@ -81,7 +96,10 @@ fn rule(message: &[u8], bridge: &str) -> Rule {
         let extension = find(data, EXTENSION_NAME);
         match kind {
             b"counter\0" | b"log\0" => {}
-            b"meta\0" => key = number(data, META_KEY),
+            b"meta\0" => {
+                key = number(data, META_KEY);
+                rule.reads_interface |= matches!(key, Some(KEY_FROM | KEY_FROM_INDEX));
+            }
             b"cmp\0" => {
                 let name = nested(COMPARED, VALUE).unwrap_or_default();
                 let name = name.split(|byte| *byte == 0).next().unwrap_or_default();

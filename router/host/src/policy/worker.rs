@@ -23,6 +23,7 @@ use super::kernel::{Damage, Kernel};
 use super::{Options, PolicyError};
 use crate::Kept;
 use crate::firewall::dropped::Dropped;
+use crate::firewall::nodes::NodePorts;
 use crate::firewall::passage::{Passage, TestPort};
 use crate::frr::Frr;
 use crate::neighbour_table::NeighbourTable;
@@ -45,6 +46,7 @@ pub(super) struct Worker {
     kernel: Kernel,
     passage: Passage,
     dropped: Dropped,
+    node_ports: NodePorts,
     neighbours: NeighbourTable,
     frr: Frr,
     events: events::Sender<PolicyEvent>,
@@ -85,6 +87,7 @@ impl Worker {
         Self {
             passage: Passage::new(&options.bridge, &options.ranges, port),
             dropped: Dropped::default(),
+            node_ports: NodePorts::default(),
             neighbours: NeighbourTable::default(),
             frr: Frr::default(),
             kernel: Kernel::new(options, log),
@@ -136,12 +139,19 @@ impl Worker {
                     Request::Note(Seen::Elsewhere(generation)) => {
                         self.kernel.store.skip(generation);
                         self.dropped.invalidate();
+                        self.node_ports.invalidate();
                     }
                     Request::Note(Seen::InTrace(generation)) => {
                         self.kernel.store.skip(generation);
                         self.passage.skip(generation);
                     }
                     Request::Sample(sample) => {
+                        if let Some(nodes) =
+                            self.kernel.state().and_then(|it| it.networks.nodes.as_ref())
+                            && !sample.is_from_outside_to_host
+                        {
+                            self.node_ports.note(sample.tuple, nodes);
+                        }
                         let port = sample.tuple.destination.port();
                         if !sample.is_from_outside_to_host || self.kernel.publishes(port) {
                             self.dropped.handle(&mut self.netlink, sample);
@@ -282,6 +292,10 @@ impl Worker {
         let mut warnings = Warnings { failure, firewall, others: self.neighbours.check(), notes };
         warnings.others.extend(self.kernel.limits().map(|why| Code::HostLimited.with(why)));
         warnings.others.extend(Code::HostLimited.each(self.frr.check(&mut self.netlink)));
+        if let Some(nodes) = self.kernel.state().and_then(|it| it.networks.nodes.as_ref()) {
+            let found = self.node_ports.check(&mut self.netlink, self.kernel.bridge(), nodes);
+            warnings.others.extend(Code::NodeFirewall.each(found));
+        }
         if let Some((problem, left)) = &mut self.warning
             && *left > 0
         {

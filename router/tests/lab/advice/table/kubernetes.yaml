@@ -27,6 +27,24 @@
         kubectl -n kube-system patch configmap kube-proxy -p '{"data": {"config.conf": "clusterCIDR: 10.32.0.0/12"}}'
     - {says: or at its next start, do: restart}
 
+- code: node-firewall
+  text: do not reach port 10250/tcp
+  stage: cluster
+  provoke: |
+    (timeout 300 socat TCP4-LISTEN:10250,fork,reuseaddr /dev/null >/dev/null 2>&1 &)
+    iptables -A INPUT ! -i eth0 -p tcp --dport 10250 -j DROP
+  follow: [{run: 1}]
+  tidy: iptables -F INPUT
+
+- code: node-firewall
+  text: closes the port on eth0
+  stage: cluster
+  provoke: |
+    (timeout 300 socat TCP4-LISTEN:9100,fork,reuseaddr /dev/null >/dev/null 2>&1 &)
+    nft 'table inet own { chain in { type filter hook input priority 0; iif eth0 tcp dport 9100 drop; }; }'
+  follow: [{run: 1}]
+  tidy: nft delete table inet own
+
 - code: isolated
   stage: cluster
   provoke: weft secret new >secret; restart

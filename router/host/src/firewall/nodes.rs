@@ -1,0 +1,221 @@
+//! Tests whether the connections of other Nodes to this host fare alike with and without the mesh.
+//!
+//! They keep their addresses there, but arrive on the bridge. So one probe enters at the bridge, and one at the card. That is done for
+//! the ports at which the host listens and for real connections, and only if a rule looks at the interface at all.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::time::{Duration, Instant};
+
+use weft_api::diagnosis::{Diagnosis, few};
+use weft_api::publish::PortProtocol;
+use weft_api::trace::Tuple;
+use weft_desired::networks::NodeRoutes;
+
+use super::advice::Culprit;
+use super::{Chain, legacy_program, nft};
+use crate::netfilter::netlink::Netfilter;
+use crate::trace::{Entry, Watch};
+
+/// The least time between two readings of the rules and the sockets.
+const READING_INTERVAL: Duration = Duration::from_secs(5);
+/// The time for which a result holds if no rule changes, and the same if it is a warning. Sets and legacy rules change unnoticed.
+const VALIDITY: [Duration; 2] = [Duration::from_secs(3600), Duration::from_secs(60)];
+/// The time for which a real connection is remembered.
+const REMEMBERED: Duration = Duration::from_secs(600);
+/// The maximum number of tests, and the number of other Nodes from which each listening port is tested.
+const MAX_TESTS: usize = 256;
+const SOURCES: usize = 2;
+
+#[derive(Debug)]
+struct Test {
+    /// The time of the last real connection.
+    used: Option<Instant>,
+    probed: Option<Instant>,
+    /// Whether it is the way through the mesh that is closed, with the warning.
+    finding: Option<(bool, Diagnosis)>,
+}
+
+/// The tests, by their connections without a source port.
+#[derive(Debug, Default)]
+pub(crate) struct NodePorts {
+    tests: BTreeMap<Tuple, Test>,
+    chains: Vec<Chain>,
+    are_chains_known: bool,
+    read: Option<Instant>,
+}
+
+impl NodePorts {
+    /// Notes that other software has changed its rules.
+    pub(crate) fn invalidate(&mut self) {
+        self.are_chains_known = false;
+    }
+
+    /// Notes a real connection.
+    pub(crate) fn note(&mut self, mut tuple: Tuple, nodes: &NodeRoutes) {
+        tuple.source.set_port(0);
+        if concerns(nodes, &tuple)
+            && let Some(test) = self.test(tuple)
+        {
+            test.used = Some(Instant::now());
+        }
+    }
+
+    fn test(&mut self, tuple: Tuple) -> Option<&mut Test> {
+        let has_room = self.tests.len() < MAX_TESTS || self.tests.contains_key(&tuple);
+        has_room.then(|| {
+            self.tests.entry(tuple).or_insert(Test { used: None, probed: None, finding: None })
+        })
+    }
+
+    fn may_differ(&self) -> bool {
+        self.chains.iter().flat_map(|chain| &chain.rules).any(|rule| rule.reads_interface)
+            || legacy_program(false).or(legacy_program(true)).is_some()
+    }
+
+    fn read(&mut self, netlink: &mut Netfilter, bridge: &str, nodes: &NodeRoutes) {
+        if !self.are_chains_known
+            && let Ok(mut chains) = nft::chains_at(netlink, bridge, &[nft::PREROUTING, nft::INPUT])
+        {
+            // kube-proxy rewrites its chains all the time.
+            chains
+                .iter_mut()
+                .for_each(|chain| chain.rules.retain(|rule| !rule.chain.starts_with("KUBE-")));
+            chains.retain(|chain| !matches!(&chain.place, super::Place::Nft { table, .. } if table == "kube-proxy"));
+            if chains != self.chains {
+                self.tests.values_mut().for_each(|test| test.probed = None);
+            }
+            (self.chains, self.are_chains_known) = (chains, true);
+        }
+        let listening = if self.may_differ() { listening(nodes) } else { BTreeSet::new() };
+        self.tests.retain(|tuple, test| {
+            listening.contains(tuple)
+                || concerns(nodes, tuple)
+                    && test.used.is_some_and(|time| time.elapsed() < REMEMBERED)
+        });
+        for tuple in listening {
+            self.test(tuple);
+        }
+    }
+
+    /// Runs a test if one is due. Returns a warning about the ports that the mesh closes, and one about those that it opens.
+    pub(crate) fn check(
+        &mut self,
+        netlink: &mut Netfilter,
+        bridge: &str,
+        nodes: &NodeRoutes,
+    ) -> Vec<Diagnosis> {
+        if self.read.is_none_or(|time| time.elapsed() >= READING_INTERVAL) {
+            self.read = Some(Instant::now());
+            self.read(netlink, bridge, nodes);
+        }
+        if !self.may_differ() {
+            self.tests.clear();
+        }
+        let is_due = |test: &Test| {
+            test.probed
+                .is_none_or(|time| time.elapsed() >= VALIDITY[usize::from(test.finding.is_some())])
+        };
+        let due = self.tests.iter_mut().filter(|(_, test)| is_due(test));
+        if let Some((tuple, test)) =
+            due.min_by_key(|(_, test)| (test.probed, test.finding.is_none(), test.used.is_none()))
+        {
+            (test.probed, test.finding) = (Some(Instant::now()), compare(bridge, *tuple));
+        }
+        [true, false].into_iter().filter_map(|is_closed| self.warning(is_closed)).collect()
+    }
+
+    fn warning(&self, is_closed: bool) -> Option<Diagnosis> {
+        let mut found = Vec::from_iter(self.tests.iter().filter_map(|(tuple, test)| {
+            let (_, why) = test.finding.as_ref().filter(|(closed, _)| *closed == is_closed)?;
+            Some((test.used.is_none(), tuple.destination.port(), why))
+        }));
+        found.sort_by_key(|(is_unused, ..)| *is_unused);
+        let (_, first, why) = *found.first()?;
+        let others = few(BTreeSet::from_iter(
+            found.iter().map(|(_, port, _)| *port).filter(|port| *port != first),
+        ));
+        let others =
+            if others.is_empty() { others } else { format!("; the same holds for port {others}") };
+        Some(Diagnosis { cause: format!("{}{others}", why.cause), ..why.clone() })
+    }
+}
+
+fn concerns(nodes: &NodeRoutes, Tuple { source, destination, .. }: &Tuple) -> bool {
+    nodes.near.contains(&source.ip())
+        && nodes.own.contains(&destination.ip())
+        && !nodes.control_ports.contains(&destination.port())
+}
+
+/// Returns connections from other Nodes to each TCP port at which this one listens.
+fn listening(nodes: &NodeRoutes) -> BTreeSet<Tuple> {
+    let mut all = BTreeSet::new();
+    for (socket, own) in itertools::iproduct!(listeners(), &nodes.own) {
+        let is_for_own = socket.ip() == *own
+            || socket.ip().is_unspecified() && (socket.is_ipv6() || own.is_ipv4());
+        for source in nodes
+            .near
+            .iter()
+            .filter(|other| is_for_own && other.is_ipv4() == own.is_ipv4())
+            .take(SOURCES)
+        {
+            all.insert(Tuple {
+                protocol: PortProtocol::Tcp,
+                source: (*source, 0).into(),
+                destination: (*own, socket.port()).into(),
+            });
+        }
+    }
+    all.retain(|tuple| concerns(nodes, tuple));
+    all
+}
+
+/// Returns the listening sockets. The kernel lists them first, with each address as words in the host's byte order.
+fn listeners() -> Vec<SocketAddr> {
+    use std::io::{BufRead, BufReader};
+    let socket = |line: String| {
+        let mut columns = line.split_whitespace();
+        let (address, port) =
+            columns.nth(1).filter(|_| columns.nth(1) == Some("0A"))?.split_once(':')?;
+        let words = (0..4).map_while(|place| {
+            u32::from_str_radix(address.get(place * 8..place * 8 + 8)?, 16).ok()
+        });
+        let bytes = Vec::from_iter(words.flat_map(u32::to_ne_bytes));
+        let address = <[u8; 4]>::try_from(&bytes[..])
+            .map(IpAddr::from)
+            .or_else(|_| <[u8; 16]>::try_from(&bytes[..]).map(IpAddr::from));
+        Some(SocketAddr::new(address.ok()?.to_canonical(), u16::from_str_radix(port, 16).ok()?))
+    };
+    let files = ["tcp", "tcp6"]
+        .into_iter()
+        .flat_map(|name| std::fs::File::open(format!("/proc/thread-self/net/{name}")));
+    files
+        .flat_map(|file| BufReader::new(file).lines().skip(1).map_while(|line| socket(line.ok()?)))
+        .collect()
+}
+
+/// Returns a [`Test::finding`] if exactly one of the two probes is dropped.
+fn compare(bridge: &str, tuple: Tuple) -> Option<(bool, Diagnosis)> {
+    let (from, port) =
+        (tuple.source.ip(), format!("{}/{}", tuple.destination.port(), tuple.protocol));
+    let direct = Entry::from_outside(from)?;
+    let Entry::Interface { name: card, .. } = &direct else { return None };
+    let follow = |entry: &Entry| Some(Culprit::of(Watch::once(bridge, tuple, entry).ok()??));
+    let (is_closed, culprit) = match (follow(&Entry::from_link(bridge, from))?, follow(&direct)?) {
+        (Some(culprit), None) => (true, culprit),
+        (None, Some(culprit)) => (false, culprit),
+        _ => return None,
+    };
+    let (fate, [closed, open]) =
+        if is_closed { ("do not reach", [bridge, card]) } else { ("reach", [card, bridge]) };
+    let cause = format!(
+        "the Pods of the node {from} {fate} port {port} of this host, because they arrive on {bridge}, and its firewall closes \
+         the port on {closed} ({culprit}) but not on {open}"
+    );
+    let fix =
+        culprit.owner_or_legacy("INPUT", from.is_ipv6())?.decide_for_node(bridge, tuple, is_closed);
+    let diagnosis = Diagnosis::new(cause)
+        .advise("write the rules for other nodes by source instead of by interface")
+        .fix(fix);
+    Some((is_closed, diagnosis))
+}
