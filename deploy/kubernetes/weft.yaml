@@ -94,7 +94,7 @@ metadata:
   name: weft
   namespace: kube-system
 data:
-  # The address range for Pods. If empty, a mesh keeps its range, and a new one takes the cluster's, or else 10.32.0.0/12.
+  # The address range for Pods. If empty, a mesh keeps its range, and a new one takes the cluster's, or else a free one.
   # It must not overlap the Services or the nodes' network. For dual stack, add an IPv6 range after a comma.
   ipalloc-range: ""
   # The URL of the API server, if its Service does not work before Weft does, for example https://10.0.0.10:6443. If
@@ -225,6 +225,7 @@ spec:
         - {name: pod, mountPath: /run/weft-pod}
         - {name: state, mountPath: /var/lib/weft}
         - {name: config, mountPath: /etc/weft/config, readOnly: true}
+        - {name: overrides, mountPath: /etc/weft/overrides, readOnly: true}
         - {name: secret, mountPath: /etc/weft/secret, readOnly: true}
         - {name: cni-conf, mountPath: /etc/weft/cni, readOnly: true}
         - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
@@ -272,6 +273,12 @@ spec:
         hostPath: {path: /etc/cni/net.d, type: DirectoryOrCreate}
       - name: config
         configMap: {name: weft}
+      # `weft cluster` writes these two. Leave them out of Git.
+      - name: overrides
+        projected:
+          sources:
+          - configMap: {name: weft-overrides, optional: true}
+          - configMap: {name: weft-migration, optional: true}
       - name: secret
         secret: {secretName: weft, defaultMode: 0400}
       # The token is valid for an hour, and the kubelet renews it after 48 minutes. So it is still valid after the API

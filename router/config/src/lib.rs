@@ -7,6 +7,7 @@
 pub mod conflists;
 mod declared;
 mod host;
+pub mod overrides;
 mod peer;
 mod proxy;
 mod reread;

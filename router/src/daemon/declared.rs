@@ -7,7 +7,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use weft_api::diagnosis::Diagnosis;
-use weft_config::{Config, Declared, Pairs, Sources};
+use weft_config::{Config, Declared, Pairs, Sources, overrides};
 
 use super::error::LaunchError;
 use super::store::{SETTINGS, Store, StoreError, read_json};
@@ -64,13 +64,24 @@ pub fn run_declared(
     })?;
     let access = Declared::access(&keys, sources).map_err(|it| Diagnosis::new(it.to_string()))?;
     let launcher = Launcher { sources, on_resolved, access };
-    let outcome = launcher.run(keys);
+    let outcome =
+        with_overrides(dir, &keys).map_err(LaunchError::from).and_then(|keys| launcher.run(keys));
     if let Err(error) = &outcome
         && !matches!(error, LaunchError::StoodBy)
     {
         launcher.report(error);
     }
     outcome
+}
+
+fn with_overrides(dir: &Path, keys: &Pairs) -> Result<Pairs, Diagnosis> {
+    let dir = dir.with_file_name(overrides::DIR);
+    // The manifests of earlier releases have no such volume.
+    let files = if dir.exists() { read_keys(&dir) } else { Ok(Pairs::new()) };
+    overrides::apply(
+        keys,
+        &files.map_err(|error| format!("cannot read {}: {error}", dir.display()))?,
+    )
 }
 
 /// Reads the files of a directory. Those that begin with a dot belong to the kubelet.
