@@ -17,6 +17,8 @@ pub enum Access {
     InCluster,
     /// A kubeconfig file, with its current context.
     Kubeconfig(PathBuf),
+    /// The files that `kubectl` would read.
+    Kubectl,
 }
 
 /// The settings for [`crate::Kubernetes::start`].
@@ -59,7 +61,7 @@ pub(crate) fn dial(access: Access, server: Option<String>) -> Result<Dial, Diagn
     Ok(Arc::new(move || connect(&access, server.as_deref())))
 }
 
-fn connect(access: &Access, server: Option<&str>) -> Result<Client, Diagnosis> {
+pub(crate) fn connect(access: &Access, server: Option<&str>) -> Result<Client, Diagnosis> {
     // More than one rustls provider may be compiled in, and then rustls panics unless one is
     // chosen. This call fails if one has already been chosen.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
@@ -73,6 +75,13 @@ fn connect(access: &Access, server: Option<&str>) -> Result<Client, Diagnosis> {
                     .advise(fix)
             })?;
             (config, path.display().to_string())
+        }
+        Access::Kubectl => {
+            let config = Kubeconfig::read().and_then(Config::try_from).map_err(|error| {
+                Diagnosis::new(format!("no access to a cluster ({})", chain(&error)))
+                    .advise("set KUBECONFIG or --kubeconfig")
+            })?;
+            (config, "the kubeconfig".to_owned())
         }
         // If the URL is configured, the environment variables with the address are not needed.
         Access::InCluster => {

@@ -22,6 +22,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const WHOLE: &str = "application/json";
 const METADATA: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
 
+pub(crate) const KUBEADM: &str = "/api/v1/namespaces/kube-system/configmaps/kubeadm-config";
+pub(crate) const SERVICE_RANGES: &str = "/apis/networking.k8s.io/v1/servicecidrs";
+
 /// A client for single requests to the API server.
 pub struct Inquiry {
     pub(crate) dial: Dial,
@@ -52,10 +55,10 @@ impl Inquiry {
     /// # Errors
     /// The API server does not answer.
     pub async fn cluster_ranges(&self) -> Result<ClusterRanges, Diagnosis> {
-        let maps = "/api/v1/namespaces/kube-system/configmaps";
-        let kubeadm = self.get_optional(&format!("{maps}/kubeadm-config")).await?;
-        let proxy = self.get_optional(&format!("{maps}/kube-proxy")).await?;
-        let services = self.get_optional("/apis/networking.k8s.io/v1/servicecidrs").await?;
+        let kubeadm = self.get_optional(KUBEADM).await?;
+        let proxy =
+            self.get_optional("/api/v1/namespaces/kube-system/configmaps/kube-proxy").await?;
+        let services = self.get_optional(SERVICE_RANGES).await?;
         let slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
         let api = self.get_optional(&format!("{slices}/kubernetes")).await?;
         let ports = api["ports"].as_array().into_iter().flatten();
@@ -203,7 +206,7 @@ fn mesh_ranges(nodes: &Value, own: &str) -> MeshRanges {
     }
 }
 
-fn cluster_ranges(kubeadm: &Value, proxy: &Value, services: &Value) -> ClusterRanges {
+pub(crate) fn cluster_ranges(kubeadm: &Value, proxy: &Value, services: &Value) -> ClusterRanges {
     let (kubeadm, proxy) =
         (&kubeadm["data"]["ClusterConfiguration"], &proxy["data"]["config.conf"]);
     let parse = |range: &str| Some(range.trim().parse::<IpNet>().ok()?.trunc());
@@ -224,7 +227,7 @@ fn cluster_ranges(kubeadm: &Value, proxy: &Value, services: &Value) -> ClusterRa
 }
 
 /// Returns a value of a YAML document that kubeadm wrote, which has one key per line.
-fn setting<'a>(document: &'a Value, key: &str) -> &'a str {
+pub fn setting<'a>(document: &'a Value, key: &str) -> &'a str {
     let mut lines = document.as_str().unwrap_or_default().lines();
     let value =
         lines.find_map(|line| line.trim().strip_prefix(key)?.strip_prefix(':')).unwrap_or_default();

@@ -38,6 +38,7 @@
 //! The log messages that kube writes for each attempt are suppressed. This crate logs only changes.
 
 mod access;
+mod admin;
 mod backoff;
 mod definition;
 mod failure;
@@ -55,8 +56,10 @@ mod watch;
 mod watch_counter;
 
 pub use access::{Access, Settings};
-pub use inquiry::{Inquiry, MeshRanges};
+pub use admin::{Admin, Refusal};
+pub use inquiry::{Inquiry, MeshRanges, setting};
 pub use kubernetes::Kubernetes;
+pub use node::RANGES_ANNOTATION;
 pub use proxy::proxy_ranges;
 pub use rollout::Rollout;
 pub use weft_desired::kubernetes::{

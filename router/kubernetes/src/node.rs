@@ -14,7 +14,7 @@ pub(crate) const CONDITION: &str = "NetworkUnavailable";
 pub(crate) const PROBLEM_CONDITION: &str = "WeftProblem";
 
 /// The annotation of a Node that contains the ranges of its daemon.
-pub(crate) const RANGES_ANNOTATION: &str = "weft.network/ranges";
+pub const RANGES_ANNOTATION: &str = "weft.network/ranges";
 
 /// The annotation of a Node that names the Pod whose daemon has shown that it works there.
 pub(crate) const PROOF_ANNOTATION: &str = "weft.network/proven";
