@@ -1,6 +1,7 @@
 //! The command-line arguments. This module only parses them. [`weft_config`] validates the
 //! settings of `weft launch`, together with those from the other sources.
 
+mod cluster;
 mod host;
 mod join;
 mod launch;
@@ -16,6 +17,7 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 
+pub(super) use cluster::{ClusterArgs, ClusterCommand, MigrateArgs};
 use host::{AFTER_BGP_HELP, AFTER_CHECK_HELP, AFTER_PING_HELP, AFTER_TRACE_HELP};
 pub(super) use host::{
     BgpArgs, CheckArgs, CniDirs, PingArgs, RoutingDaemon, SetupCniArgs, Switch, TraceArgs, UiArgs,
@@ -141,6 +143,11 @@ pub(super) enum Command {
     /// Stop the daemon first. Its settings and the secret stay. If the rest of the mesh stays too, run
     /// `weft member remove` there to release the node's addresses.
     Uninstall(UninstallArgs),
+    /// Move a Kubernetes cluster to Weft, change its range, or remove Weft
+    ///
+    /// Each command checks the cluster, shows its plan, and asks. After an interruption, run it again to continue.
+    #[command(subcommand)]
+    Cluster(ClusterCommand),
     /// Connect a network namespace to the mesh
     ///
     /// Creates an interface in the namespace and prints its addresses, one per line. Waits up to 30

@@ -15,7 +15,7 @@ pub(super) const TASKS: [(&str, &[&str]); 7] = [
     ),
     ("Connect Pods and containers", &["attach", "detach", "compose", "label", "dns", "policy"]),
     ("Connect other networks", &["expose", "hide", "route", "exit", "bgp"]),
-    ("Connect nodes", &["connect", "forget", "merge"]),
+    ("Connect nodes", &["connect", "forget", "merge", "cluster"]),
     ("Decide who is a member", &["member", "token", "secret"]),
     ("Watch the mesh", &["top", "ui", "wait", "bugreport"]),
 ];

@@ -11,6 +11,7 @@ mod bgp;
 mod bugreport;
 mod check;
 mod check_all;
+mod cluster;
 mod compose;
 mod dns;
 mod enforcement;
@@ -161,6 +162,7 @@ fn dispatch(cli: Cli, local: &dyn Local) -> Result<(), Failure> {
         Command::Merge(args) => merge::merge(client, &args),
         Command::Reset(args) => reset::reset(client, &args, local),
         Command::Uninstall(args) => uninstall::uninstall(&args, local),
+        Command::Cluster(command) => cluster::cluster(command),
         Command::Rmpeer(args) => block_on(rmpeer::rmpeer(client, &args)),
         Command::Attach(args) => attach::attach(client, &args),
         Command::Detach(args) => block_on(attach::detach(client, &args)),
