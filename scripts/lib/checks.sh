@@ -117,6 +117,8 @@ run_kubernetes() {
     "${run[@]}" '--three-nodes --network none' docs || result=1
     "${run[@]}" --dual-stack check example || result=1
     "${run[@]}" --nat check || result=1
+    "${run[@]}" '--k3s --clouds' check || result=1
+    "${run[@]}" '--three-nodes --k3s --network flannel' 'migrate helm' || result=1
     "${run[@]}" '--three-nodes --network weave' 'migrate helm' || result=1
     "${run[@]}" '--three-nodes --network flannel --pod-range 10.244.0.0/16' 'migrate manifest' || result=1
     "${run[@]}" --three-nodes 'e2e netpol conformance webhooks' || result=1

@@ -38,18 +38,18 @@ kube_check() {
     check 'Pod to ClusterIP, backend on the other node, source kept' \
         is "$one" seen_by pod_run one "${FETCH[@]}" "http://$(service_address two)/clientip"
     check 'Pod to itself by its ClusterIP (hairpin)' pod_run one "${FETCH[@]}" "http://$(service_address one)/"
-    check 'Pod to the API server by its Service' pod_run one "${FETCH[@]}" -k https://10.96.0.1/version -o /dev/null
+    check 'Pod to the API server by its Service' pod_run one "${FETCH[@]}" -k "https://${KUBE_SERVICE_RANGE%.*}.1/version" -o /dev/null
     check 'node to ClusterIP' kube_on kn1 "${FETCH[@]}" "http://$(service_address two)/"
     port=$(in_ns get service two -o jsonpath='{.spec.ports[0].nodePort}')
     check 'outside to NodePort, backend on the node' nsenter --net="/run/netns/$(kube_lan kn2)" -- "${FETCH[@]}" "http://$(kube_node_address kn2):$port/"
-    check 'outside to NodePort, backend on the other node' kube_control "${FETCH[@]}" "http://$(kube_node_address kn1):$port/"
+    check 'outside to NodePort, backend on the other node' kube_control "${FETCH[@]}" "http://$(kube_public_address kn1):$port/"
     check 'Pod to NodePort of the other node, backend on its own' pod_run two "${FETCH[@]}" "http://$(kube_node_address kn1):$port/"
-    check 'hostPort from outside' kube_control "${FETCH[@]}" "http://$(kube_node_address kn1):9090/"
+    check 'hostPort from outside' kube_control "${FETCH[@]}" "http://$(kube_public_address kn1):9090/"
     check 'hostPort from a Pod of the other node' pod_run two "${FETCH[@]}" "http://$(kube_node_address kn1):9090/"
     check 'hostPort from a Pod of the same node' pod_run one "${FETCH[@]}" "http://$(kube_node_address kn1):9090/"
     check 'hostPort from its own Pod (hairpin)' pod_run hostport "${FETCH[@]}" "http://$(kube_node_address kn1):9090/"
     check 'traffic from a Pod to outside has the address of the node' \
-        kube_check_masquerade "$(kube_node_address kn1)" "$KUBE_CONTROL_ADDRESS"
+        kube_check_masquerade "$(kube_public_address kn1)" "$KUBE_CONTROL_ADDRESS"
     if kube_dual; then kube_check_dual; fi
     check 'exec and logs' grep -q . <(in_ns logs two --tail=1)
     check 'port-forward' kube_check_forward
@@ -89,10 +89,7 @@ kube_check_dual() {
 
 # different ADDRESS...: fails if an address is not in the range of the Pods, or if two are the same.
 different() {
-    local address
-    for address in "$@"; do
-        [[ $address =~ ^10\.(3[2-9]|4[0-7])\. ]] || { say "$address is not in $KUBE_POD_RANGE" && return 1; }
-    done
+    life_pods_in "$KUBE_POD_RANGE" || return 1
     [[ -z $(printf '%s\n' "$@" | sort | uniq -d) ]] || { say "two Pods have the same address: $*" && return 1; }
 }
 

@@ -24,7 +24,8 @@ kube_init() {
     cat >"$KUBE_DIR/kubeadm.yaml" <<YAML
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: InitConfiguration
-localAPIEndpoint: {advertiseAddress: $(kube_node_address kn1)}
+localAPIEndpoint: {advertiseAddress: $(kube_public_address kn1)}
+skipPhases: [$(! kube_is_k3s || echo addon/kube-proxy)]
 nodeRegistration: {name: kn1, criSocket: "unix:///run/containerd/containerd.sock", imagePullPolicy: Never}
 ---
 apiVersion: kubeadm.k8s.io/v1beta4

@@ -52,7 +52,7 @@ kube_docs_prepare() {
 
 kube_docs_shell() {
     local dir=$KUBE_DIR/docs
-    kube_admin env --chdir="$dir" "CONTAINERS_STORAGE_CONF=$dir/storage.conf" "CONTAINERS_CONF=$dir/containers.conf" bash -eo pipefail -c "$1"
+    kube_admin env --chdir="$dir" "CONTAINERS_STORAGE_CONF=$dir/storage.conf" "CONTAINERS_CONF=$dir/containers.conf" bash -eo pipefail -c "$1" </dev/null
 }
 
 # typed START: runs the block that has a line with this start, and marks its file as executable.

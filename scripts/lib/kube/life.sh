@@ -10,7 +10,7 @@ kube_life() {
     local started=$SECONDS scenario
     case $* in
     all) set -- "${KUBE_SCENARIOS[@]}" ;;
-    short) set -- chart node_policy bad_rollout ;;
+    short) set -- chart node_policy bad_rollout change_range ;;
     esac
     for scenario in "$@"; do
         [[ " ${KUBE_SCENARIOS[*]} " == *" $scenario "* ]] || usage_error "life: the scenarios are all, short, ${KUBE_SCENARIOS[*]}"
@@ -273,7 +273,7 @@ life_change_range() {
     # shellcheck disable=SC2086
     check '... and changes nothing' kill -0 $before
     # It is a part of the former one, which kube-proxy and the later scenarios know.
-    check 'one command changes the range' kube_admin "$script" change-range "${KUBE_POD_RANGE%.*.*}.128.0/17"
+    check 'one command changes the range' kube_admin "$script" change-range --yes "${KUBE_POD_RANGE%.*.*}.128.0/17"
     in_ns delete pods --all --timeout=120s >/dev/null
     life_pods
     check 'all Pods have new addresses' wait_until 90 life_pods_in "${KUBE_POD_RANGE%.*.*}.128.0/17"
@@ -287,9 +287,10 @@ life_leftovers() {
 
 life_uninstall() {
     local node
-    check 'one command uninstalls Weft' kube_admin "$WEFT_REPO/deploy/kubernetes/weft-cluster" uninstall
+    check 'one command uninstalls Weft' kube_admin "$WEFT_REPO/deploy/kubernetes/weft-cluster" uninstall </dev/null
     for node in "${KUBE_NODES[@]}"; do check "nothing is left on $node" is '' life_leftovers "$node"; done
     check 'nothing is left in the API' is '' kubectl get daemonsets,configmaps,clusterroles --all-namespaces --field-selector metadata.name=weft -o name
+    check '... or in Helm' fails life_has_helm
     kube_bridge_up
     check 'with another network, the old Pods end' in_ns delete pods --all --timeout=120s
     life_pods

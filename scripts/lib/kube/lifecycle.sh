@@ -2,12 +2,14 @@
 # Starts and removes the lab and its nodes.
 
 kube_up() {
-    local node dual='' nat='' network=weft
+    local node dual='' nat='' clouds='' k3s='' network=weft
     KUBE_NODES=(kn1 kn2)
     while (($#)); do
         case $1 in
         --dual-stack) dual=1 ;;
         --nat) nat=1 ;;
+        --clouds) clouds=1 ;;
+        --k3s) k3s=1 KUBE_POD_RANGE=10.42.0.0/16 KUBE_SERVICE_RANGE=10.43.0.0/16 ;;
         --three-nodes) KUBE_NODES+=(kn3) ;;
         --pod-range) (($# >= 2)) || usage_error 'up: --pod-range needs a range' && KUBE_POD_RANGE=$2 && shift ;;
         --network)
@@ -19,7 +21,9 @@ kube_up() {
         esac
         shift
     done
-    [[ -z $dual || -z $nat ]] || usage_error 'up: --nat has only IPv4'
+    [[ -z $dual || -z $nat$clouds$k3s ]] || usage_error 'up: --nat, --clouds and --k3s have only IPv4'
+    [[ -z $clouds || -z $nat && $network =~ ^(weft|none)$ ]] || usage_error 'up: --clouds goes with neither --nat nor another network'
+    [[ -z $k3s || $network =~ ^(weft|flannel|none)$ ]] || usage_error 'up: --k3s has no other network than flannel'
     find_binaries
     kube_create
     trap 'trap - EXIT; kube_down' EXIT
@@ -27,12 +31,17 @@ kube_up() {
     trap 'exit 143' TERM HUP
     [[ -z $dual ]] || : >"$KUBE_DIR/dual-stack"
     [[ -z $nat ]] || : >"$KUBE_DIR/nat"
+    [[ -z $clouds ]] || : >"$KUBE_DIR/clouds"
+    [[ -z $k3s ]] || : >"$KUBE_DIR/k3s.yaml"
+    [[ -z $k3s || $network == flannel ]] || kube_k3s_turn_flannel_off
     say "Creating images and ${#KUBE_NODES[@]} nodes"
     kube_weft_image "$KUBE_DIR/images/weft.tar"
     kube_machines_up
     say "Running kubeadm"
     kube_init
     for node in "${KUBE_NODES[@]:1}"; do kube_join "$node"; done
+    [[ -z $clouds ]] || for node in "${KUBE_NODES[@]}"; do kube_cloud_register "$node"; done
+    [[ -z $k3s ]] || kube_k3s_up
     [[ $network == none ]] || "kube_${network}_up"
     trap - EXIT INT TERM HUP
     kubectl get nodes -o wide
@@ -59,6 +68,7 @@ kube_create() {
     chmod 0700 "$KUBE_DIR"
     say "${KUBE_NODES[*]}" >"$KUBE_DIR/nodes"
     say "$KUBE_POD_RANGE" >"$KUBE_DIR/pod-range"
+    say "$KUBE_SERVICE_RANGE" >"$KUBE_DIR/service-range"
 }
 
 # kube_machines_up: starts all nodes, without Kubernetes.
@@ -77,7 +87,7 @@ kube_machines_up() {
 kube_node_off() {
     local node=$1 name ns pid
     ns=$(kube_node_ns "$node")
-    for name in kubelet containerd; do stop_process "$(kube_pid "$name-$node")" KILL 5 || true; done
+    for name in kubelet containerd proxy; do stop_process "$(kube_pid "$name-$node")" KILL 5 || true; done
     for pid in $(kube_leftovers "$node"); do kill -KILL "$pid" 2>/dev/null || true; done
     # shellcheck disable=SC2317
     node_is_empty() { [[ -z $(kube_leftovers "$1") ]]; }
@@ -118,6 +128,7 @@ kube_node_on() {
     else
         kube_kubelet_up "$1"
     fi
+    if kube_is_k3s; then kube_k3s_agent "$1"; fi
 }
 
 # kube_down: removes the lab, even if it is incomplete or does not exist.

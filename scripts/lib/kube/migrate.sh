@@ -21,6 +21,11 @@ kube_migrate() {
     heading "One node (after $((SECONDS - started)) s)"
     migrate_job
     check 'kn2 moves' migrate_run --yes kn2
+    if [[ $1 == helm ]]; then
+        check 'Helm restores its values' helm upgrade weft "$KUBE_CHART" --reset-values --set createSecret=true,config.conn-limit=100
+        check '... and rolls them out' life_rolled_out
+        check '... to the end' wait_until 60 kube_rollout_ended
+    fi
     migrate_both_networks
     heading "Back (after $((SECONDS - started)) s)"
     check 'all Pods move back' migrate_run --yes --undo
@@ -29,6 +34,11 @@ kube_migrate() {
     check 'the host port works' wait_until 20 migrate_host_port kn2
     heading "All nodes (after $((SECONDS - started)) s)"
     migrate_interrupted
+    if kube_is_k3s; then
+        check "the command stops before k3s's Flannel" migrate_refused 'k3s still runs Flannel'
+        kube_k3s_turn_flannel_off
+        kube_k3s_restart
+    fi
     check 'the command continues to the end' migrate_run
     migrate_finished
     kube_summary "$started"
@@ -47,9 +57,9 @@ migrate_refused() {
 migrate_hosts() {
     local node
     for node in "${KUBE_NODES[@]}"; do
-        kube_on "$node" sh -c 'ls /etc/cni/net.d /opt/cni/bin; ip -br link | grep -o "^weft[^ ]*"; ip rule; ip route | grep -v cni0; nft list tables | grep weft' || true
+        kube_on "$node" sh -c 'ls /etc/cni/net.d /opt/cni/bin /var/lib/rancher/k3s/data/cni 2>&1; ip -br link | grep -o "^weft[^ ]*"; ip rule; ip route | grep -v cni0; nft list tables | grep weft' || true
     done
-    in_system get configmap kube-proxy -o jsonpath='{.data.config\.conf}' | grep clusterCIDR | tr -d '"'
+    in_system get configmap kube-proxy --ignore-not-found -o jsonpath='{.data.config\.conf}' | sed -n '/clusterCIDR/p' | tr -d '"'
 }
 
 # migrate_controller KIND NAME JQ: prints a controller for the Pod of kube_pod_json.
@@ -82,8 +92,13 @@ migrate_workloads() {
 
 migrate_obstacles() {
     local file
+    if kube_is_k3s; then
+        check 'a kube-proxy that knows only the old range' migrate_refused 'an empty --cluster-cidr' --yes
+        say 'kube-proxy-arg: [cluster-cidr=]' >>"$KUBE_DIR/k3s.yaml"
+        kube_k3s_restart
+    fi
     check 'without a confirmation, there is only a plan' migrate_refused 'add --yes'
-    check 'a range that is in use' migrate_refused 'of the Services' --yes --range 10.96.0.0/12
+    check 'a range that is in use' migrate_refused 'of the Services' --yes --range "$KUBE_SERVICE_RANGE"
     kube_on kn3 ip route add blackhole 10.0.0.0/8
     check 'no free range' migrate_refused 'no range in 10.0.0.0/8 is free' --yes
     kube_on kn3 ip route del blackhole 10.0.0.0/8
@@ -91,6 +106,7 @@ migrate_obstacles() {
     check 'a disruption budget' migrate_refused 'a disruption budget forbids' --yes
     in_ns delete poddisruptionbudget all >/dev/null
     file=$(kube_node_dir kn1)/etc-cni/net.d/05-other.conflist
+    if kube_is_k3s; then file=$(kube_node_dir kn1)${K3S_DIR#/var}/agent/etc/cni/net.d/${file##*/}; fi
     jq -n '{cniVersion: "0.3.1", name: "other", plugins: [{type: "loopback"}]}' >"$file"
     check 'an unknown network' migrate_refused 'neither Weave Net nor Flannel' --yes
     rm -- "$file"
@@ -138,6 +154,8 @@ migrate_interrupted() {
     log=$(kube_log move)
     kube_start move nsenter --net="/run/netns/$KUBE_SWITCH" -- env "KUBECONFIG=$KUBE_DIR/admin.kubeconfig" "PATH=$(kube_bin):$PATH" "HOME=$KUBE_DIR" no_proxy=\* NO_PROXY=\* \
         "$WEFT_REPO/deploy/kubernetes/weft-cluster" migrate --yes
+    check 'the command takes the cluster' wait_until 300 grep -q '^Looking at' "$log"
+    check '... so that a second one is refused' migrate_refused 'another run of this command' --yes --undo
     check 'the move begins' wait_until 300 grep -q '^Moving kn1' "$log"
     : >"$(kube_figures watch).enforced"
     check 'it evicts a Pod' wait_until 300 grep -q 'evicted weft-move/web' "$log"
@@ -154,11 +172,12 @@ migrate_finished() {
     check 'the Service never fails for more than 2 s' jq -e '.friend.longest_failure_s <= 2' <<<"$figures"
     check 'no denied connection succeeds' jq -e '.stranger.answered == 0' <<<"$figures"
     for node in "${KUBE_NODES[@]}"; do
-        check "nothing is left on $node" fails grep -iE "weave|flannel|cni0|00-weft|${KUBE_POD_RANGE%.*.*}\." \
+        check "nothing is left on $node" fails grep -iE "weave|flannel|kube-router|cni0|00-weft|${KUBE_POD_RANGE%.*.*}\." \
             <(kube_on "$node" sh -c 'ls /etc/cni/net.d; ip -br link; ip route show table all; iptables-save; nft list ruleset 2>&1')
         check '... which reports no problem' wait_until 60 is NoProblems life_condition "$node" WeftProblem reason
     done
     check 'the host port works' migrate_host_port kn3
-    check 'there is nothing more to move' grep 'nothing to move' <(migrate_run)
+    check 'there is nothing more to move' grep 'nothing to move' <<<"$(migrate_run)"
+    check 'no run has left its rights' is '' kubectl get clusterrolebindings --selector app.kubernetes.io/name=weft-cluster -o name
     kube_namespace_delete weft-move
 }

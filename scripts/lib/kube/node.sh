@@ -12,7 +12,10 @@ kube_network_up() {
     ip -n "$KUBE_SWITCH" link set underlay up
     if kube_dual; then ip -n "$KUBE_SWITCH" address add "$KUBE_CONTROL_ADDRESS6/64" dev underlay nodad; fi
     if kube_is_behind_nat kn2; then kube_nat_up "$(kube_lan kn2)"; fi
-    for node in "${KUBE_NODES[@]}"; do kube_node_network_up "$node"; done
+    for node in "${KUBE_NODES[@]}"; do
+        if kube_has_clouds; then kube_cloud_up "$node"; fi
+        kube_node_network_up "$node"
+    done
 }
 
 # kube_nat_up NAMESPACE: creates a home router. No other machine has a route to its LAN.
@@ -58,7 +61,7 @@ kube_node_up() {
     rm -rf --one-file-system -- "$dir/run" "$dir/mounted"
     mkdir -p "$dir"/{run,lib,log,etc-cni/net.d,etc,etc-work,kubernetes,sysctl,opt/cni/bin,containerd}
     mkdir -p "$dir/run/netns" "$dir/run/lock"
-    for plugin in portmap loopback; do cp -- "/usr/lib/cni/$plugin" "$dir/opt/cni/bin/"; done
+    kube_is_k3s || for plugin in portmap loopback; do cp -- "/usr/lib/cni/$plugin" "$dir/opt/cni/bin/"; done
     # Programs on the node must not ask this machine's name server.
     printf 'nameserver %s\n' "$KUBE_CONTROL_ADDRESS" >"$dir/etc/resolv.conf"
     printf '127.0.0.1 localhost\n%s %s\n' "$(kube_node_address "$node")" "$node" >"$dir/etc/hosts"
@@ -89,7 +92,18 @@ kube_node_up() {
     kube_wait 10 "holder-$node" test -e "$dir/mounted"
     readlink "/proc/$(our_process "$(kube_pid "holder-$node")")/ns/mnt" >"$dir/mount-namespace"
     kube_cgroups_up "$node"
-    cat >"$dir/containerd.toml" <<TOML
+    kube_containerd_up "$node"
+}
+
+kube_containerd_up() {
+    local node=$1 dir config cni='bin_dir = "/opt/cni/bin"'
+    dir=$(kube_node_dir "$node") config=$(kube_node_dir "$node")/containerd.toml
+    if kube_is_k3s; then
+        config=$dir${K3S_DIR#/var}/agent/etc/containerd/config.toml
+        mkdir -p "${config%/*}"
+        ! kube_k3s_runs_flannel || printf -v cni 'bin_dir = "%s"\nconf_dir = "%s"' "$K3S_DIR"/{data/cni,agent/etc/cni/net.d}
+    fi
+    cat >"$config" <<TOML
 version = 2
 root = "$dir/containerd"
 state = "/run/containerd"
@@ -103,9 +117,9 @@ sandbox_image = "$KUBE_PAUSE_IMAGE"
 # With this, containerd also works on machines that do not allow lower values of oom_score_adj.
 restrict_oom_score_adj = true
 disable_apparmor = true
-# This is containerd's own default, which the build of Debian 13 changes.
+# The build of Debian 13 has another bin_dir than containerd itself.
 [plugins."io.containerd.grpc.v1.cri".cni]
-bin_dir = "/opt/cni/bin"
+$cni
 [plugins."io.containerd.grpc.v1.cri".containerd]
 snapshotter = "$KUBE_SNAPSHOTTER"
 [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
@@ -115,7 +129,7 @@ runtime_type = "io.containerd.runc.v2"
 options = {BinaryName = "crun"}
 TOML
     kube_start "containerd-$node" nsenter --target "$(our_process "$(kube_pid "holder-$node")")" --mount --net -- \
-        containerd --config "$dir/containerd.toml" --log-level warn
+        containerd --config "$config" --log-level warn
     kube_wait 30 "containerd-$node" kube_on "$node" ctr --connect-timeout 2s version
 }
 
@@ -154,6 +168,7 @@ kube_kubelet_up() {
             ls /etc/kubernetes/*kubelet.conf >/dev/null 2>&1; do sleep 0.2; done
         . /var/lib/kubelet/kubeadm-flags.env
         exec "$1" --bootstrap-kubeconfig=/etc/kubernetes/bootstrap-kubelet.conf --kubeconfig=/etc/kubernetes/kubelet.conf \
-            --config=/var/lib/kubelet/config.yaml $KUBELET_KUBEADM_ARGS --hostname-override="$2" --cgroup-root="/weft-kube-$2" --node-ip="$3"' \
-        sh "$(kube_bin)/kubelet" "$1" "$(kube_families "$(kube_node_address "$1")" "$(kube_node_address6 "$1")")"
+            --config=/var/lib/kubelet/config.yaml $KUBELET_KUBEADM_ARGS --hostname-override="$2" --cgroup-root="/weft-kube-$2" --node-ip="$3" $4' \
+        sh "$(kube_bin)/kubelet" "$1" "$(kube_families "$(kube_node_address "$1")" "$(kube_node_address6 "$1")")" \
+        "$(! kube_has_clouds || echo --cloud-provider=external)"
 }

@@ -7,14 +7,14 @@
 # disappear with the namespace.
 
 readonly KUBE_DIR=/var/tmp/weft-kube
-# `up` writes these two files.
+# `up` writes these three files.
 read -ra KUBE_NODES <<<"$(cat "$KUBE_DIR/nodes" 2>/dev/null || echo kn1 kn2)"
 KUBE_POD_RANGE=$(cat "$KUBE_DIR/pod-range" 2>/dev/null || echo 10.32.0.0/12)
+KUBE_SERVICE_RANGE=$(cat "$KUBE_DIR/service-range" 2>/dev/null || echo 10.96.0.0/16)
 readonly KUBE_SWITCH=weft-kube-net
 # The address of the switch, at which etcd runs and from which kubectl is used.
 readonly KUBE_CONTROL_ADDRESS=10.98.0.254
 readonly KUBE_API=https://10.98.0.1:6443
-readonly KUBE_SERVICE_RANGE=10.96.0.0/16
 # These are also used with --dual-stack.
 readonly KUBE_CONTROL_ADDRESS6=fd98::fe
 readonly KUBE_SERVICE_RANGE6=fd96::/112
@@ -24,13 +24,20 @@ readonly KUBE_WEFT_NAMESPACE=kube-system
 kube_node_ns() { printf 'weft-kube-%s\n' "$1"; }
 kube_node_dir() { printf '%s/%s\n' "$KUBE_DIR" "$1"; }
 kube_node_address6() { printf 'fd98::%s\n' "${1#kn}"; }
-kube_node_address() { if kube_is_behind_nat "$1"; then printf '192.168.77.2\n'; else printf '10.98.0.%s\n' "${1#kn}"; fi; }
+kube_public_address() { printf '10.98.0.%s\n' "${1#kn}"; }
+kube_node_address() {
+    if kube_has_clouds; then say "192.168.10${1#kn}.2"; elif kube_is_behind_nat "$1"; then say 192.168.77.2; else kube_public_address "$1"; fi
+}
+
+# These return whether the lab was started with --clouds, and with --k3s.
+kube_has_clouds() { [[ -e $KUBE_DIR/clouds ]]; }
+kube_is_k3s() { [[ -e $KUBE_DIR/k3s.yaml ]]; }
 
 # kube_is_behind_nat NODE: with `up --nat`, kn2 is behind a home router.
 kube_is_behind_nat() { [[ $1 == kn2 && -e $KUBE_DIR/nat ]]; }
 
 # kube_lan NODE: prints the network namespace of the node's router, which has the bridge `underlay`.
-kube_lan() { if kube_is_behind_nat "$1"; then printf 'weft-kube-nat\n'; else printf '%s\n' "$KUBE_SWITCH"; fi; }
+kube_lan() { if kube_has_clouds; then say "weft-kube-cloud-$1"; elif kube_is_behind_nat "$1"; then say weft-kube-nat; else say "$KUBE_SWITCH"; fi; }
 
 # kube_dual: returns whether this lab has IPv4 and IPv6.
 kube_dual() { [[ -e $KUBE_DIR/dual-stack ]]; }

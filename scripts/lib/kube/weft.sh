@@ -1,10 +1,10 @@
 # shellcheck shell=bash
 # Weft on the lab's cluster.
 
-# kube_weft_up: installs Weft with the manifest in deploy/, and waits until all nodes are Ready.
+# kube_weft_up: installs Weft with the manifest in deploy/, or on k3s with the chart, and waits until all nodes are Ready.
 kube_weft_up() {
-    say "Installing Weft with deploy/kubernetes/weft.yaml"
-    kube_weft_apply
+    say "Installing Weft"
+    if kube_is_k3s; then helm install weft "$WEFT_REPO/deploy/helm/weft" --set createSecret=true >/dev/null; else kube_weft_apply; fi
     kube_weft_wait
 }
 
