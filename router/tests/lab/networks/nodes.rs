@@ -123,3 +123,29 @@ fn connections_to_nodes_take_the_mesh_and_keep_their_source() {
     lab.shell(2, &format!("socat -u /dev/null TCP:{}:9345,connect-timeout=20", ONE[0]));
     assert!(!lab.is_readable(2, || assert!(super::ask(&hosts[1], ONE[0]).is_err())));
 }
+
+#[test]
+#[ignore = "needs an API server"]
+fn host_port_returns_to_the_host_only_when_the_daemon_and_all_pods_are_gone() {
+    let cluster = Cluster::start(Lab::on_lan("killall", 2));
+    let (lab, [host, client]) = (&cluster.lab, [1, 2].map(|it| cluster.lab.namespace(it)));
+    cluster.node_at(1, &ONE[..1]);
+    cluster.kube_pod("web", 1, "web");
+    cluster.launch_with(1, &[]);
+    lab.attach(1, "web", &["--publish", "80:80"]);
+    let pod = lab.pod_namespace(1, "web");
+    let _servers = [serve(&pod, "web"), serve(&host, "h1")];
+    await_answer(&client, ONE[0], "web", TWO[0]);
+    eventually("the Pod's route", PATIENCE, || {
+        Some(lab.shell(1, "ip -4 route show table local"))
+            .filter(|it| it.contains("dev wv"))
+            .ok_or(String::new())
+    });
+    lab.ok(["kill", "1", "-9"]);
+    eventually("the end of the TAP", PATIENCE, || {
+        Some(lab.shell(1, "ip link")).filter(|it| !it.contains("weft-tap")).ok_or(String::new())
+    });
+    await_answer(&client, ONE[0], "web", TWO[0]);
+    shell(&pod, "ip link delete eth0");
+    await_answer(&client, ONE[0], "h1", TWO[0]);
+}
