@@ -12,7 +12,7 @@ kube_k3s_turn_flannel_off() { printf '%s\n' 'flannel-backend: none' 'disable-net
 # kube_k3s_agent NODE: does what k3s does at each start, beside running containerd and the kubelet.
 kube_k3s_agent() {
     local flags=(--proxy-mode=iptables "--cluster-cidr=$KUBE_POD_RANGE")
-    if kube_k3s_has 'kube-proxy-arg: [cluster-cidr=]'; then flags[1]=--cluster-cidr=; fi
+    mapfile -t -O 2 flags < <(sed -n 's/^kube-proxy-arg: \[\(.*\)\]$/--\1/p' "$KUBE_DIR/k3s.yaml")
     if kube_k3s_runs_flannel; then kube_k3s_flannel "$1"; fi
     kube_start "proxy-$1" nsenter --target "$(our_process "$(kube_pid "holder-$1")")" --mount --net -- "$(kube_bin)/kube-proxy" \
         "${flags[@]}" --kubeconfig="$KUBE_DIR/admin.kubeconfig" --hostname-override="$1" --oom-score-adj=0 \

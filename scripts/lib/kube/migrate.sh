@@ -93,8 +93,8 @@ migrate_workloads() {
 migrate_obstacles() {
     local file
     if kube_is_k3s; then
-        check 'a kube-proxy that knows only the old range' migrate_refused 'an empty --cluster-cidr' --yes
-        say 'kube-proxy-arg: [cluster-cidr=]' >>"$KUBE_DIR/k3s.yaml"
+        check 'a kube-proxy that knows only the old range' migrate_refused 'with --cluster-cidr=10.40.0.0/14' --yes
+        say 'kube-proxy-arg: [cluster-cidr=10.40.0.0/14]' >>"$KUBE_DIR/k3s.yaml"
         kube_k3s_restart
     fi
     check 'without a confirmation, there is only a plan' migrate_refused 'add --yes'

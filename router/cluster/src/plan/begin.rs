@@ -100,8 +100,13 @@ fn choose_range(cluster: &Cluster, old: &[IpNet], given: &[IpNet]) -> Outcome<Ve
         );
     }
     let configured = ranges::parse(&cluster.setting("ipalloc-range"));
-    let free =
-        std::iter::once(configured).chain(weft_config::spare_ranges().map(|range| vec![range]));
+    // The flag of kube-proxy cannot be empty, so it must cover both ranges, and as little else as possible.
+    let near = ranges::ipv4(old)
+        .filter(|_| cluster.proxy.is_none())
+        .into_iter()
+        .flat_map(|old| ranges::neighbours(*old));
+    let free = std::iter::once(configured)
+        .chain(near.chain(weft_config::spare_ranges()).map(|range| vec![range]));
     let mut all = [running.clone(), given.to_vec()]
         .into_iter()
         .chain(free.filter(|range| user(range).is_none()));
@@ -188,7 +193,10 @@ fn check_workloads(cluster: &Cluster, old: &[IpNet], new: &[IpNet], force: bool)
     none_of(
         fixed_proxies(cluster, &both),
         "kube-proxy would hide the addresses of Pods from the NetworkPolicies on these nodes",
-        "restart it with an empty --cluster-cidr as docs/howto/distributions.md says, or add --force",
+        &format!(
+            "restart it with --cluster-cidr={} (on k3s: kube-proxy-arg), or add --force",
+            listed(&ranges::around(&both))
+        ),
     )
 }
 
@@ -207,13 +215,15 @@ pub(super) fn describe(plan: &mut Plan, cluster: &Cluster, moving: &Move, wanted
             "   kube-proxy restarts without its clusterCIDR, and gets the new range at the end.",
         );
     }
-    let fate =
-        "Services hide the addresses of new Pods until you empty kube-proxy's --cluster-cidr on";
-    plan.list(fate, fixed_proxies(cluster, &ranges::parse(range)));
+    let wide = listed(&ranges::around(&ranges::parse(&format!("{old},{range}"))));
+    let fate = format!(
+        "Services hide the addresses of new Pods until kube-proxy has --cluster-cidr={wide} on"
+    );
+    plan.list(&fate, fixed_proxies(cluster, &ranges::parse(range)));
     let unknown =
         cluster.facts().filter(|(_, facts)| cluster.proxy.is_none() && facts.proxy.is_none());
     plan.list(
-        "If kube-proxy runs with --cluster-cidr, empty that flag first. It does not tell on",
+        &format!("If kube-proxy has --cluster-cidr, set that to {wide} first. It does not tell on"),
         unknown.map(|(name, _)| name),
     );
     if *network == Network::Flannel {

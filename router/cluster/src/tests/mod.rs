@@ -123,6 +123,14 @@ fn flannel_of_k3s_is_removed_only_after_it_is_turned_off() {
 }
 
 #[test]
+fn range_is_next_to_the_old_one_if_a_flag_must_cover_both() {
+    let mut cluster = World::new().cluster;
+    (cluster.proxy, node(&mut cluster).facts.proxy) = (None, Some(parse(OLD)));
+    let text = plan(&cluster, &forth()).unwrap().text.concat();
+    assert!(text.contains("range 10.40.0.0/15") && text.contains("=10.40.0.0/14 on: n1"), "{text}");
+}
+
+#[test]
 fn jobs_are_evicted_only_by_force() {
     let mut world = World::new();
     (world.cluster.pods[0].owner, world.cluster.pods[0].group) = (Owner::Job, "job".into());
