@@ -97,12 +97,13 @@ impl Inquiry {
         self.node(name, METADATA).await.map(|node| labels(&node))
     }
 
-    /// Returns whether a Node is Ready, which it is only if its runtime has a network.
+    /// Returns whether the runtime of a Node has a network.
     ///
     /// # Errors
-    /// The API server does not answer, refuses, or has no such Node.
-    pub async fn is_ready(&self, name: &str) -> Result<bool, Diagnosis> {
-        self.node(name, WHOLE).await.map(|node| crate::node::is_ready(&node))
+    /// The API server does not answer, refuses, or has no such Node. Or the kubelet does not tell at the moment.
+    pub async fn has_network(&self, name: &str) -> Result<bool, Diagnosis> {
+        crate::node::has_network(&self.node(name, WHOLE).await?)
+            .map_err(|why| format!("its Node is not Ready ({why})").into())
     }
 
     /// Shows on a Node why its daemon cannot start. `is_alone` is false if another daemon runs there.

@@ -90,13 +90,18 @@ fn info(object: &Object) -> NodeInfo {
         addresses: if internal.is_empty() { external.clone() } else { internal },
         external,
         peer: annotation(value, PEER_ANNOTATION),
-        is_ready: is_ready(value),
+        is_ready: condition(value, "Ready").is_some_and(|it| it.status == "True"),
         labels: labels(value),
     }
 }
 
-pub(crate) fn is_ready(node: &Value) -> bool {
-    condition(node, "Ready").is_some_and(|it| it.status == "True")
+/// Returns whether the runtime has a network, or else the kubelet's message. A Node is not Ready while its runtime restarts either.
+pub(crate) fn has_network(node: &Value) -> Result<bool, String> {
+    match condition(node, "Ready").unwrap_or_default() {
+        ready if ready.status == "True" => Ok(true),
+        ready if ready.message.contains("NetworkReady=false") => Ok(false),
+        ready => Err(ready.message),
+    }
 }
 
 pub(crate) fn labels(node: &Value) -> BTreeMap<String, String> {

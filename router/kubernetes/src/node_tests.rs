@@ -62,3 +62,19 @@ fn published_annotation_and_condition_are_read_back() {
         OwnNode { peer: Some("p".to_owned()), condition: Some(condition), ..OwnNode::default() }
     );
 }
+
+#[test]
+fn restart_of_the_runtime_says_nothing_about_its_network() {
+    let found = |status, message| {
+        has_network(&json!({"status": {"conditions": [{"type": "Ready", "status": status, "message": message}]}})).ok()
+    };
+    assert_eq!(found("True", ""), Some(true));
+    assert_eq!(
+        found(
+            "False",
+            "container runtime network not ready: NetworkReady=false reason:NetworkPluginNotReady"
+        ),
+        Some(false)
+    );
+    assert_eq!(found("False", "container runtime is down"), None);
+}

@@ -35,6 +35,10 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// kube-proxy has to start first.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The longest time for which another network must stay away before it counts as gone. k3s rewrites its configuration at each
+/// start, and the kubelet may take 15 s to correct what it has seen in that moment.
+const ABSENCE: Duration = Duration::from_secs(25);
+
 /// The state that the daemon reports to the probes.
 #[derive(Debug)]
 pub(super) enum Health {
@@ -145,7 +149,7 @@ async fn other_network(api: &Inquiry, node: &str) -> Result<Option<Diagnosis>, D
         return Ok(Some(waits(&format!("the network in {file}")).fix(delete)));
     }
     let is_elsewhere =
-        configurations(dir).is_ok_and(|all| all.is_empty()) && api.is_ready(node).await?;
+        configurations(dir).is_ok_and(|all| all.is_empty()) && api.has_network(node).await?;
     Ok(is_elsewhere.then(|| {
 waits("another network, whose configuration is in another directory, such as the Flannel of k3s")
 .fix(Fix::manual("set cniConfDir and cniBinDir").only_if("the runtime always uses other directories"))
@@ -161,10 +165,14 @@ pub(super) async fn wait_for_other_network(config: &Config) -> Result<(), Launch
     }
     let mut terminate = signal(SignalKind::terminate()).map_err(LaunchError::Signal)?;
     let (mut logged, mut is_reported) = (String::new(), false);
+    // The number of looks that must find no network. That of Weft itself seems to exist for a moment after its removal.
+    let mut doubts = 0;
     loop {
         match found {
-            Ok(None) => return Ok(()),
+            Ok(None) if doubts == 0 => return Ok(()),
+            Ok(None) => doubts -= 1,
             Ok(Some(why)) => {
+                doubts = (doubts + 1).min(ABSENCE.as_secs() / INTERVAL.as_secs());
                 report_waiting(&mut logged, why.to_string());
                 is_reported = is_reported || api.report_failure(node, why, true).await.is_ok();
             }
