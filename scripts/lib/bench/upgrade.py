@@ -1,6 +1,7 @@
 """the interruptions during a rolling update of the DaemonSet, on the Kubernetes lab"""
 
 import json
+import statistics
 
 from lab import build, kube, kube_lab, kubernetes_version, percent_busy
 from report import Measure, Report
@@ -10,8 +11,8 @@ PATHS = {True: "within a node", False: "between nodes"}
 
 
 def flags(parser, number):
-    parser.add_argument("--rounds", type=number(1, 99), default=3, help="number of updates (default: 3)")
-    parser.add_argument("--stall", type=float, default=2, help="fails if an interruption between nodes is longer, in seconds (default: 2)")
+    parser.add_argument("--rounds", type=number(1, 99), default=5, help="number of updates (default: 5)")
+    parser.add_argument("--stall", type=float, default=1, help="fails if the median update interrupts for longer, in seconds (default: 1)")
 
 
 def bench(given, folder):
@@ -53,7 +54,9 @@ def page(rounds, stall, busy):
     )
     broken = sum(probe["kind"] == "stream" and probe["error"] is not None for probe in probes)
     report.check("lost within a node", sum(total(kind, True, lost) for kind in TRAFFIC), 0, digits=0)
-    report.check("longest interruption between nodes", pause(False), stall, unit="s")
+    pauses = [max(probe["longest_pause_s"] for probe in one["probes"] if probe["kind"] in TRAFFIC) for one in rounds]
+    report.check("longest interruption of an update, median", statistics.median(pauses), stall, unit="s")
+    report.check("longest interruption between nodes", pause(False), 2 * stall, unit="s")
     report.check("broken connections", broken, 0, digits=0)
     report.check("successful connections that a policy denies", sum(row[1] for row in denied.values()), 0, digits=0)
     return report
