@@ -44,6 +44,9 @@ fn rules_of_the_manual_leave_containers_their_way_out_after_a_reboot() {
         at_each_boot("more-rules", &commands("troubleshooting.md", "", "iptables -I FORWARD")),
     ];
     install(&machines, 3, "");
+    let own_table = ["table ", "delete "].map(|it| commands("howto/reload-a-firewall.md", it, it));
+    let edit = format!("sed -i 's/^flush ruleset/{}/' /etc/nftables.conf", own_table.join("; "));
+    machines.sh(3, &format!("{edit}; systemctl enable --now nftables"));
     for host in 1..=3 {
         let script = format!(
             "docker network create -d weft --ipam-driver weft -o isolate=true site
@@ -68,6 +71,7 @@ fn rules_of_the_manual_leave_containers_their_way_out_after_a_reboot() {
         machines.until(1, "ufw status | grep -x 'Status: active'");
         machines.until(2, "firewall-cmd --state");
         machines.until(3, "iptables -S INPUT | grep -x -- '-P INPUT DROP'");
+        machines.sh(3, "systemctl reload nftables; iptables -S INPUT | grep DROP; nft list table inet weft_nat");
         check();
     }
 }
