@@ -136,6 +136,7 @@ fn host_port_returns_to_the_host_only_when_the_daemon_and_all_pods_are_gone() {
     let pod = lab.pod_namespace(1, "web");
     let _servers = [serve(&pod, "web"), serve(&host, "h1")];
     await_answer(&client, ONE[0], "web", TWO[0]);
+    lab.await_saying(1, &format!("trace {} {} 80", TWO[0], ONE[0]), 0, "from the Pod to eth0");
     eventually("the Pod's route", PATIENCE, || {
         Some(lab.shell(1, "ip -4 route show table local"))
             .filter(|it| it.contains("dev wv"))
