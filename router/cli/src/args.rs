@@ -146,7 +146,7 @@ pub(super) enum Command {
     /// Move a Kubernetes cluster to Weft, change its range, or remove Weft
     ///
     /// Each command checks the cluster, shows its plan, and asks. After an interruption, run it again to continue.
-    #[command(subcommand)]
+    #[command(subcommand, args_override_self = true)]
     Cluster(ClusterCommand),
     /// Connect a network namespace to the mesh
     ///

@@ -53,7 +53,7 @@ pub(crate) struct MigrateArgs {
 #[derive(Debug, Args)]
 pub(crate) struct ClusterArgs {
     /// Do not ask for confirmation
-    #[arg(long, overrides_with = "yes")]
+    #[arg(long)]
     pub(crate) yes: bool,
     /// Only check the cluster, and show the plan
     #[arg(long)]

@@ -81,9 +81,7 @@ pub async fn run(goal: &Goal, options: Options) -> Outcome {
         outcome
     };
     outcome.await.map_err(|why| match has_begun.get() {
-        true => {
-            format!("stopped: {why}\nNothing is lost: run this command again to continue").into()
-        }
+        true => format!("stopped: {why}\nrun this command again to continue").into(),
         false => why.context("nothing was changed"),
     })
 }
