@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use ipnet::IpNet;
 use tracing::info;
 use weft_api::diagnosis::{Diagnosis, Fix};
 use weft_api::problem::{Code, Problem};
 use weft_api::publish::PortProtocol;
 use weft_api::trace::Tuple;
+use weft_desired::host::HostState;
 use weft_layout::Mac;
 use weft_layout::rules::FamilyWords;
 use weft_policy::nft::{BASE, LOG_GROUP, Ruleset, Stage, Table};
@@ -41,8 +41,8 @@ const MAX_NOTES: usize = 5;
 #[derive(Debug)]
 pub(crate) struct Sample {
     pub(crate) tuple: Tuple,
-    /// The interface on which it has arrived.
-    pub(crate) interface: String,
+    /// The interface on which it has arrived, unless the host has sent it.
+    pub(crate) interface: Option<String>,
     /// The source and the destination of its frame, if that is a port of Weft's bridge.
     pub(crate) macs: Option<[Mac; 2]>,
     /// Whether it is for Pods only if its port is published.
@@ -76,10 +76,15 @@ pub(crate) fn sample_forwarded(mut table: Ruleset, bridge: &str) -> Ruleset {
 pub(crate) fn sample_routed(
     mut table: Table<String>,
     bridge: &str,
-    own: &[IpNet],
+    host: &HostState,
 ) -> Table<String> {
     add_chain(&mut table);
-    let rules = own.iter().flat_map(|own| {
+    // If the kubelet's probes are dropped, no Pod becomes ready.
+    for own in host.addresses.iter().filter(|_| host.has_services) {
+        let ip = FamilyWords::of(own.addr()).ip;
+        table.append("own_to_server", [format!("{ip} daddr {} jump {SAMPLE}", own.trunc())]);
+    }
+    let rules = host.addresses.iter().flat_map(|own| {
         let ip = FamilyWords::of(own.addr()).ip;
         [format!("!= {}", own.trunc()), own.addr().to_string()].map(|to| {
             format!("iifname \"{bridge}\" meta pkttype host {ip} daddr {to} jump {SAMPLE}")
@@ -144,9 +149,10 @@ impl Dropped {
         self.check_with(Instant::now(), |sample| {
             let mut tuple = super::exists(netlink).then_some(sample.tuple)?;
             tuple.source.set_port(0);
-            let entry = match sample.macs {
-                Some([from, to]) => Entry::Interface { name: sample.interface.clone(), from, to },
-                None => Entry::from_link(&sample.interface, tuple.source.ip()),
+            let entry = match (sample.interface.clone(), sample.macs) {
+                (Some(name), Some([from, to])) => Entry::Interface { name, from, to },
+                (Some(name), None) => Entry::from_link(&name, tuple.source.ip()),
+                (None, _) => Entry::Host,
             };
             Some(Culprit::of(Watch::once(bridge, tuple, &entry).ok()??)?.to_string())
         })
@@ -202,7 +208,7 @@ mod tests {
     fn sample(port: u16) -> Sample {
         let (source, destination) = (([10, 0, 0, 1], 1).into(), ([10, 0, 0, 2], port).into());
         let tuple = Tuple { protocol: PortProtocol::Tcp, source, destination };
-        Sample { tuple, interface: String::new(), macs: None, is_from_outside_to_host: false }
+        Sample { tuple, interface: None, macs: None, is_from_outside_to_host: false }
     }
 
     #[test]

@@ -110,9 +110,10 @@ fn sample(message: &[u8], state: &PolicyState) -> Option<Sample> {
         Some(name) => {
             let (to, rest) = find(message, LINK_HEADER)?.split_first_chunk()?;
             let to = Some(Mac::new(*to)).filter(|mac| !mac.is_group())?;
-            (name, Some([Mac::new(*rest.first_chunk()?), to]))
+            (Some(name), Some([Mac::new(*rest.first_chunk()?), to]))
         }
-        None => (name(INTERFACE_IN)?, None),
+        None if i32::from(hook) == nix::libc::NF_INET_LOCAL_OUT => (None, None),
+        None => (Some(name(INTERFACE_IN)?), None),
     };
     Some(Sample { tuple, interface, macs, is_from_outside_to_host })
 }

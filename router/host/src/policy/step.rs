@@ -173,11 +173,7 @@ impl Rules<'_> {
                     is_rp_filter_strict(),
                     self.abilities.rewrites,
                 );
-                table.merge(if self.log {
-                    sample_routed(own, bridge, &host.addresses)
-                } else {
-                    own
-                });
+                table.merge(if self.log { sample_routed(own, bridge, host) } else { own });
                 table.merge(balanced(bridge, ranges, &parts.external));
             } else {
                 table.merge(host_without_nat(bridge, host, routers));

@@ -31,7 +31,7 @@
   text: do not reach port 10250/tcp
   stage: cluster
   provoke: |
-    (timeout 300 socat TCP4-LISTEN:10250,fork,reuseaddr /dev/null >/dev/null 2>&1 &)
+    background kubelet socat TCP4-LISTEN:10250,fork /dev/null
     iptables -A INPUT ! -i eth0 -p tcp --dport 10250 -j DROP
   follow: [{run: 1}]
   tidy: iptables -F INPUT
@@ -40,10 +40,20 @@
   text: closes the port on eth0
   stage: cluster
   provoke: |
-    (timeout 300 socat TCP4-LISTEN:9100,fork,reuseaddr /dev/null >/dev/null 2>&1 &)
+    background exporter socat TCP4-LISTEN:9100,fork /dev/null
     nft 'table inet own { chain in { type filter hook input priority 0; iif eth0 tcp dport 9100 drop; }; }'
   follow: [{run: 1}]
   tidy: nft delete table inet own
+
+- code: connections-dropped
+  stage: cluster
+  provoke: |
+    kubectl run probed --image none --overrides '{"spec": {"nodeName": "h2"}}'
+    pod probed --namespace default
+    iptables -A OUTPUT -o weft -p tcp -j DROP
+    background server nsenter --net=$(netns probed) socat TCP-LISTEN:8080,fork /dev/null
+    background probes socat -u /dev/null TCP:$(address probed):8080,connect-timeout=0.3,forever,interval=0.1
+  follow: [{says: chain OUTPUT}, {says: let them pass there, do: iptables -F OUTPUT}]
 
 - code: isolated
   stage: cluster
