@@ -70,6 +70,22 @@ pub(super) fn new_move(cluster: &Cluster, network: Network, wanted: &Migration) 
         return refuse("the IPv4 range of the old network is unknown", "give it with --old-range");
     };
     let range = choose_range(cluster, old, &wanted.range)?;
+    let is_far =
+        ranges::around(&[&old[..], &range].concat()).iter().any(|wide| wide.prefix_len() < 8);
+    if is_far
+        && !wanted.force
+        && !cluster.policies.is_empty()
+        && !fixed_proxies(cluster, &range).is_empty()
+    {
+        return refuse(
+            format!(
+                "kube-proxy takes one range, and no private one covers {} and {}",
+                listed(old),
+                listed(&range)
+            ),
+            "choose a range near the old one, or add --force",
+        );
+    }
     check_workloads(cluster, old, &range, wanted.force)?;
     let (port, status) = choose_ports(cluster)?;
     Ok(Move {

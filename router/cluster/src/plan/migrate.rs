@@ -143,6 +143,11 @@ impl Planner<'_> {
             }
         }
         if *phase != Phase::Moved {
+            if self.cluster.moving.is_some() {
+                self.plan.describe(format!(
+                    "Then {network} is removed from the nodes, which cannot be undone."
+                ));
+            }
             self.plan.add(format!("Removing {network}"), [self.enter(Phase::Removal)]);
             let daemons = self.cluster.old_daemons.iter().filter(|(of, _)| of == network);
             self.plan.steps.extend([

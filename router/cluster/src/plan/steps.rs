@@ -26,6 +26,7 @@ pub struct Migration {
 pub(crate) struct Plan {
     /// The lines that describe it.
     pub(crate) text: Vec<String>,
+    /// Whether it does more than continue a confirmed plan. At a terminal, the command asks in any case.
     pub(crate) needs_consent: bool,
     pub(crate) steps: Vec<Step>,
 }

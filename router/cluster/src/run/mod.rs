@@ -107,7 +107,7 @@ async fn carry_out(
         Consent::Missing if shown.needs_consent => {
             return Err("add --yes to carry out this plan".into());
         }
-        Consent::Ask(ask) if shown.needs_consent => {
+        Consent::Ask(ask) if !shown.steps.is_empty() => {
             // The runtime would wait for one of its own threads after Ctrl-C.
             let (sender, answer) = tokio::sync::oneshot::channel();
             let _ = std::thread::Builder::new().spawn(move || sender.send(ask()));
