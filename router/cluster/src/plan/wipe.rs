@@ -1,6 +1,7 @@
 //! The plans that take the network from all Pods.
 
 use ipnet::IpNet;
+use weft_diagnosis::few;
 
 use super::checks::{fixed_proxies, outdated_policies, reads_overrides, refuse, user_of};
 use super::steps::{Plan, Step};
@@ -33,7 +34,7 @@ fn wipe(cluster: &Cluster) -> Plan {
     plan.list("These are deleted, regardless of disruption budgets", &replaced);
     plan.list("These lose their emptyDir", replaced.iter().filter(|pod| pod.has_empty_dir));
     plan.list("These have no controller, so you have to create them again", &others);
-    plan.add("Stopping the daemons", [Step::StopDaemons]);
+    plan.add("Stopping the daemons. From here on, Pods lack their network, also if you interrupt this command", [Step::StopDaemons]);
     plan.add(
         "Cleaning the nodes",
         [Step::OnNodes(cluster.nodes.keys().cloned().collect(), Task::Wipe)],
@@ -50,7 +51,9 @@ pub(super) fn uninstall(cluster: &Cluster) -> Outcome<Plan> {
     plan.add("Deleting the objects", [Step::DeleteWeft]);
     let next = match cluster.facts().all(|(_, facts)| facts.other.is_some()) {
         true => "Pods use the other network.",
-        false => "Pods start and end when another network is installed.",
+        false => {
+            "Install another network: until then, no Pod starts, and deleted ones stay Terminating."
+        }
     };
     plan.add(format!("Weft is gone, except the Secret {}. {next}", cluster.weft.secret), []);
     Ok(plan)
@@ -61,15 +64,13 @@ pub(super) fn change_range(cluster: &Cluster, new: &[IpNet]) -> Outcome<Plan> {
     reads_overrides(cluster)?;
     let (old, text, is_stopped) = (cluster.mesh_ranges(), listed(new), cluster.weft.is_stopped);
     let is_set = ranges::parse(&cluster.setting("ipalloc-range")) == new;
-    let done = format!(
+    let mut done = format!(
         "Pods get addresses in {text}. Put that into your manifest or values as ipalloc-range."
     );
     if !is_stopped && is_set && (old.is_empty() || old == new) {
         let mut plan = Plan::default();
-        plan.add(
-            format!("The range is {text} already. Waiting for the daemons"),
-            [Step::AwaitDaemons, Step::Say(done)],
-        );
+        plan.describe(format!("The range is {text} already."));
+        plan.add("Waiting for the daemons", [Step::AwaitDaemons, Step::Say(done)]);
         return Ok(plan);
     }
     if !is_stopped && old.is_empty() && cluster.facts().any(|(_, facts)| facts.other.is_some()) {
@@ -97,7 +98,14 @@ pub(super) fn change_range(cluster: &Cluster, new: &[IpNet]) -> Outcome<Plan> {
         "An ipBlock in these NetworkPolicies needs the new range",
         outdated_policies(cluster, &old, new).iter().filter(|_| !old.is_empty()),
     );
-    plan.list("You have to change kube-proxy's --cluster-cidr on", fixed_proxies(cluster, new));
+    let fixed = few(fixed_proxies(cluster, new));
+    if !fixed.is_empty() {
+        let duty = format!(
+            "Restart kube-proxy with --cluster-cidr={text} (on k3s: kube-proxy-arg) on {fixed}. Until then, NetworkPolicies refuse Pods that use a Service."
+        );
+        plan.describe(format!("3. {duty}"));
+        done = format!("{done}\n{duty}");
+    }
     let known = cluster.proxy.as_ref().map_or(&[][..], |proxy| &proxy.ranges);
     // If it has this very range, an earlier run may not have restarted it.
     if known == new || !known.is_empty() && !new.iter().all(|range| ranges::cover(known, range)) {

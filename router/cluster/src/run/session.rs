@@ -43,7 +43,7 @@ impl Session {
                 Ok(Self { api, weft: weft.clone(), namespace: namespace(weft), timeout, say })
             }
             [] => Err(Diagnosis::new("this cluster has no DaemonSet weft")
-                .advise("install Weft first, as docs/kubernetes.md says")),
+                .advise("check the context, or install Weft if nodes are to be moved or cleaned")),
             _ => {
                 let cause = format!(
                     "several namespaces have a DaemonSet weft ({})",
