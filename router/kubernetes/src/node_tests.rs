@@ -66,7 +66,7 @@ fn published_annotation_and_condition_are_read_back() {
 #[test]
 fn restart_of_the_runtime_says_nothing_about_its_network() {
     let found = |status, message| {
-        has_network(&json!({"status": {"conditions": [{"type": "Ready", "status": status, "message": message}]}})).ok()
+        super::has_network(&json!({"status": {"conditions": [{"type": "Ready", "status": status, "message": message}]}})).ok()
     };
     assert_eq!(found("True", ""), Some(true));
     assert_eq!(
