@@ -39,8 +39,8 @@ class Probe:
         self.error = None
 
     def start(self):
-        """Resets the counters."""
-        self.first, self.answered, self.longest, self.error = self.sent, 0, 0.0, None
+        """Resets the counters. The reply to a message may arrive before its sender has counted it."""
+        self.first, self.answered, self.longest, self.error = self.sent + 1, 0, 0.0, None
 
     def reply(self, number):
         """Records the reply to a message."""
