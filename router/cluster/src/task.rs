@@ -64,7 +64,7 @@ pub(crate) enum Task {
     Wipe,
 }
 
-/// What a node tells about itself.
+/// The result of [`Task::Inspect`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Facts {
     /// The first configuration of another network that the runtime has, and that network if it is a known one.

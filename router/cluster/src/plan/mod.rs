@@ -15,7 +15,7 @@ pub(crate) use checks::{all_answer, has_left};
 pub use steps::Migration;
 pub(crate) use steps::{Plan, Step};
 
-/// What the operator wants.
+/// The purpose of a command.
 #[derive(Debug, Clone)]
 pub enum Goal {
     /// To move from another network.

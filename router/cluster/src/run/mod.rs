@@ -28,7 +28,7 @@ use session::{MOVE, OVERRIDES, Session};
 /// The time for tidying up at the end. The next run does the rest.
 const TIDY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What happens after the plan is shown.
+/// The operator's answer to the plan.
 #[derive(Debug, Clone, Copy)]
 pub enum Consent {
     /// It is carried out.

@@ -132,7 +132,7 @@ impl World {
         }
     }
 
-    /// Starts all daemons anew, as a rollout by another tool may at any time.
+    /// Restarts all daemons. Another tool can cause that at any time.
     pub(super) fn restart(&mut self) {
         let Cluster { declared, overrides, moving, nodes, weft, .. } = &self.cluster;
         if weft.is_stopped {
