@@ -151,9 +151,9 @@ async fn other_network(api: &Inquiry, node: &str) -> Result<Option<Diagnosis>, D
     let is_elsewhere =
         configurations(dir).is_ok_and(|all| all.is_empty()) && api.has_network(node).await?;
     Ok(is_elsewhere.then(|| {
-waits("another network, whose configuration is in another directory, such as the Flannel of k3s")
-.fix(Fix::manual("set cniConfDir and cniBinDir").only_if("the runtime always uses other directories"))
-}))
+        waits("another network, whose configuration is in another directory, such as the Flannel of k3s")
+            .fix(Fix::manual("set cniConfDir and cniBinDir").only_if("the runtime always uses other directories"))
+    }))
 }
 
 /// Changes nothing on the host as long as its Pods use another network. The Pod's probe and the Node say why.

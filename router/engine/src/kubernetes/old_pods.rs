@@ -26,11 +26,11 @@ impl ApiMode {
             Some(format!("{}/{} at {address}", key.namespace, key.name))
         }));
         (!pods.is_empty()).then(|| {
-let cause = format!("Pods of this node have addresses of another network, so weft neither encrypts nor filters their traffic ({pods})");
-Diagnosis::new(cause)
-.fix(Fix::with("move the cluster to weft", "weft-cluster migrate"))
-.fix(Fix::manual("create these Pods again").only_if("that network is gone"))
-})
+            let cause = format!("Pods of this node have addresses of another network, so weft neither encrypts nor filters their traffic ({pods})");
+            Diagnosis::new(cause)
+                .fix(Fix::with("move the cluster to weft", "weft-cluster migrate"))
+                .fix(Fix::manual("create these Pods again").only_if("that network is gone"))
+        })
     }
 
     /// Returns the running Pods that have an address in the old ranges, each with the peer of its Node if that is known.

@@ -223,9 +223,9 @@ async fn serve(
         lock(&sandboxes.entries).get_mut(&path)
     {
         *incomplete = tables.complete().err().map(|error| {
-let effect = format!("the container with the address {address} may get partial answers while weft restarts");
-Diagnosis::new(format!("the kernel refuses a table ({error})")).context(effect).advise("update the kernel")
-});
+            let effect = format!("the container with the address {address} may get partial answers while weft restarts");
+            Diagnosis::new(format!("the kernel refuses a table ({error})")).context(effect).advise("update the kernel")
+        });
     }
     broken.notified().await;
     warn!(%address, "{}", opener_ended());
