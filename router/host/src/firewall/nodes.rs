@@ -61,11 +61,14 @@ impl NodePorts {
         }
     }
 
+    /// Returns a test. To make room, one with a real connection goes, so that a port scan blocks no later tests.
     fn test(&mut self, tuple: Tuple) -> Option<&mut Test> {
-        let has_room = self.tests.len() < MAX_TESTS || self.tests.contains_key(&tuple);
-        has_room.then(|| {
-            self.tests.entry(tuple).or_insert(Test { used: None, probed: None, finding: None })
-        })
+        if self.tests.len() >= MAX_TESTS && !self.tests.contains_key(&tuple) {
+            let used = self.tests.iter().filter(|(_, test)| test.used.is_some());
+            let (&oldest, _) = used.min_by_key(|(_, test)| (test.finding.is_some(), test.used))?;
+            self.tests.remove(&oldest);
+        }
+        Some(self.tests.entry(tuple).or_insert(Test { used: None, probed: None, finding: None }))
     }
 
     fn may_differ(&self) -> bool {
@@ -93,7 +96,7 @@ impl NodePorts {
                 || concerns(nodes, tuple)
                     && test.used.is_some_and(|time| time.elapsed() < REMEMBERED)
         });
-        for tuple in listening {
+        for tuple in listening.into_iter().take(MAX_TESTS * 3 / 4) {
             self.test(tuple);
         }
     }
@@ -218,4 +221,25 @@ fn compare(bridge: &str, tuple: Tuple) -> Option<(bool, Diagnosis)> {
         .advise("write the rules for other nodes by source instead of by interface")
         .fix(fix);
     Some((is_closed, diagnosis))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn port_scan_leaves_room_for_later_tests() {
+        let to = |port| Tuple {
+            protocol: PortProtocol::Tcp,
+            source: ([192, 0, 2, 1], 0).into(),
+            destination: ([192, 0, 2, 2], port).into(),
+        };
+        let mut ports = NodePorts::default();
+        ports.test(to(22));
+        for port in 100..1000 {
+            ports.test(to(port)).unwrap().used = Some(Instant::now());
+        }
+        assert!(ports.test(to(10_250)).is_some() && ports.tests.contains_key(&to(22)));
+        assert_eq!(ports.tests.len(), MAX_TESTS);
+    }
 }
