@@ -111,6 +111,8 @@ pub struct ClusterRanges {
     pub api_ports: Vec<u16>,
     /// The further ports by which this distribution starts and repairs a node.
     pub boot_ports: Vec<u16>,
+    /// Whether the Nodes have parts of a range for Pods that only kube-proxy knows, and it does not answer.
+    pub awaits_proxy: bool,
 }
 
 /// An event from the API server.

@@ -64,10 +64,13 @@ impl Inquiry {
         let ports = api["ports"].as_array().into_iter().flatten();
         let api_ports = ports.filter_map(|it| it["port"].as_u64()?.try_into().ok()).collect();
         let mut ranges = cluster_ranges(&kubeadm, &proxy, &services);
-        if proxy["data"]["config.conf"].is_null() {
-            ranges.proxy = crate::proxy_ranges().await.unwrap_or_default();
-        }
         let nodes = self.get_optional("/api/v1/nodes?limit=1").await?;
+        if proxy["data"]["config.conf"].is_null() {
+            let answer = crate::proxy_ranges().await;
+            let has_range = nodes["items"][0]["spec"]["podCIDR"].is_string();
+            ranges.awaits_proxy = answer.is_none() && ranges.pods.is_empty() && has_range;
+            ranges.proxy = answer.unwrap_or_default();
+        }
         Ok(ClusterRanges { api_ports, boot_ports: boot_ports(&nodes["items"][0]), ..ranges })
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 use weft_api::diagnosis::{Diagnosis, Fix};
 use weft_config::conflists::{configurations, preferred_configurations};
@@ -230,7 +230,8 @@ pub(super) async fn choose_ranges(
         return Ok(());
     }
     let api = inquiry(config)?;
-    let ask = async || ask_for_ranges(&api, config.node_object()).await;
+    let deadline = Instant::now() + CLUSTER_TIMEOUT;
+    let ask = async || ask_for_ranges(&api, config.node_object(), deadline).await;
     let found = match saved() {
         Some(saved) => Some(saved),
         None => until_answered("cannot ask the cluster for its address range", ask).await,
@@ -244,12 +245,20 @@ pub(super) async fn choose_ranges(
     Ok(())
 }
 
-async fn ask_for_ranges(api: &Inquiry, node: &str) -> Result<Option<String>, Diagnosis> {
+/// Fails until the deadline if this node knows less than others may. Meanwhile, kube-proxy can start, or those found the mesh.
+async fn ask_for_ranges(
+    api: &Inquiry,
+    node: &str,
+    deadline: Instant,
+) -> Result<Option<String>, Diagnosis> {
     Ok(match api.mesh_ranges(node).await? {
         MeshRanges::Published(ranges) => Some(ranges),
         MeshRanges::Unpublished => None,
         MeshRanges::NoMesh => {
             let mut cluster = api.cluster_ranges().await?;
+            if cluster.awaits_proxy && Instant::now() < deadline {
+                return Err("kube-proxy does not answer on this node yet".into());
+            }
             // Before Kubernetes 1.33, this address may be all that is known of the Services.
             let service = std::env::var("KUBERNETES_SERVICE_HOST")
                 .ok()
