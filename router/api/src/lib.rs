@@ -11,7 +11,7 @@
 //! (connecting Pods), [`peers`] (targets, removals, merges), [`reset`], [`secret`], [`policy`]
 //! (objects shared by gossip), [`enforcement`] (policies in force and dropped packets), [`error`]
 //! (the body of a failed call), [`members`] (membership), [`dns`] (names of Pods), [`ping`], [`hop`], [`trace`],
-//! [`traffic`], [`settings`] and [`check`] (inspection), [`diagnosis`] and [`problem`] (causes and fixes), [`path`], [`cni`] (keys of the plugins), [`redact`] (hides secrets in
+//! [`flows`], [`traffic`], [`settings`] and [`check`] (inspection), [`diagnosis`] and [`problem`] (causes and fixes), [`path`], [`cni`] (keys of the plugins), [`redact`] (hides secrets in
 //! output), [`hex`] and [`utc`] (bytes and times as text).
 
 pub mod attach;
@@ -22,6 +22,7 @@ pub use weft_diagnosis as diagnosis;
 pub mod dns;
 pub mod enforcement;
 pub mod error;
+pub mod flows;
 pub mod hex;
 pub mod hop;
 pub mod members;

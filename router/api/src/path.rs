@@ -117,6 +117,12 @@ pub const DELETE_OBJECTS: &str = "/v1/objects/delete";
 /// `POST` a [`crate::policy::ApplyRequest`]: changes nothing, and returns a [`crate::policy::Preview`].
 pub const PREVIEW_OBJECTS: &str = "/v1/objects/preview";
 
+/// `POST` a [`crate::flows::FlowsQuery`]: asks all nodes, and returns a [`crate::flows::FlowList`].
+pub const FLOWS: &str = "/v1/flows";
+
+/// `POST` a [`crate::flows::SuggestQuery`]: asks all nodes, and returns a [`crate::flows::Suggestion`].
+pub const SUGGEST: &str = "/v1/policy/suggest";
+
 /// `GET`: [`crate::members::Membership`].
 pub const MEMBERS: &str = "/v1/members";
 /// `POST` [`crate::members::PermitRequest`]. Returns [`crate::members::Accepted`].

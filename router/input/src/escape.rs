@@ -8,7 +8,8 @@ pub(crate) fn is_command(c: char) -> bool {
 
 /// Escapes the control characters in a text, so that it is one line.
 pub fn for_terminal(text: &str) -> String {
-    escape(text, is_command)
+    // In YAML, these two end a comment.
+    escape(text, |c| is_command(c) || matches!(c, '\u{2028}' | '\u{2029}'))
 }
 
 /// Escapes the control characters in a text, except line feeds and tabs.
