@@ -82,3 +82,11 @@ pub fn drop_reason(reason: &str) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests;
+
+/// The number of denied packets of one source that are logged before a limit applies.
+pub const LOG_BURST: u32 = 100;
+
+/// Returns whether the prefix of a logged packet means that policies or networks have denied its connection.
+pub fn is_denial(prefix: &str) -> bool {
+    ["ingress", "egress", "network"].contains(&prefix)
+}

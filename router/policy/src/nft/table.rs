@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use weft_layout::Mac;
 use weft_layout::rules::TableId;
 
-use super::LOG_GROUP;
+use super::{LOG_BURST, LOG_GROUP, is_denial};
 use crate::Protocol;
 
 /// The content of a table. `R` is the type of its rules, which `Display` writes in the language of `nft`.
@@ -238,14 +238,29 @@ impl<R: fmt::Display + PartialEq> Table<R> {
 }
 
 impl<R: From<String>> Table<R> {
-    /// Adds a rule to each chain `drop_REASON` that logs some of the packets to [`LOG_GROUP`], with the reason as prefix.
+    /// Lets each chain `drop_REASON` log some of its packets to [`LOG_GROUP`], with the reason as prefix.
+    ///
+    /// Denials have a limit for each source, so that a scan hides no other Pod's.
     #[must_use]
     pub fn with_drop_log(mut self) -> Self {
+        let limit = format!("limit rate 20/second burst {LOG_BURST} packets");
         for (name, rules) in &mut self.chains {
-            if let Some(reason) = name.strip_prefix("drop_") {
-                let limit = "limit rate 20/second burst 100 packets";
-                rules
-                    .insert(0, format!("{limit} log prefix \"{reason}\" group {LOG_GROUP}").into());
+            let Some(reason) = name.strip_prefix("drop_") else { continue };
+            let log = format!("log prefix \"{reason}\" group {LOG_GROUP}");
+            if !is_denial(reason) {
+                rules.insert(0, format!("{limit} {log}").into());
+                continue;
+            }
+            for (ip, kind) in [("ip6", "ipv6_addr"), ("ip", "ipv4_addr")] {
+                let kind = format!(
+                    "type {kind}; size 4096; flags dynamic,timeout; timeout 10s; gc-interval 1m"
+                );
+                self.sets.insert(format!("logged_{ip}"), Set { kind, elements: BTreeMap::new() });
+                let of_all = "limit rate 200/second burst 1000 packets";
+                rules.insert(
+                    0,
+                    format!("update @logged_{ip} {{ {ip} saddr {limit} }} {of_all} {log}").into(),
+                );
             }
         }
         self

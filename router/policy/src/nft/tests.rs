@@ -321,10 +321,13 @@ fn every_drop_is_logged_and_counted_for_its_policies() {
         if let Action::Drop(reason) = line.action {
             assert!(line.counted);
             drops.push((reason, line.policies.join(" ")));
-            let limit = "limit rate 20/second burst 100 packets";
-            let log = format!("{limit} log prefix \"{reason}\" group 6783");
-            let rules = &ruleset.chains[&format!("drop_{reason}")];
-            assert_eq!(rules[..], [log, "counter drop".to_owned()].map(Line::from));
+            let log = format!(" packets log prefix \"{reason}\" group 6783");
+            let (last, logs) = ruleset.chains[&format!("drop_{reason}")].split_last().unwrap();
+            assert_eq!(
+                (&*last.to_string(), logs.len()),
+                ("counter drop", if reason == "untracked" { 1 } else { 2 })
+            );
+            assert!(logs.iter().all(|rule| rule.to_string().ends_with(&log)), "{logs:?}");
         }
     }
     drops.sort();
