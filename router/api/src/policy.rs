@@ -95,6 +95,9 @@ pub struct Preview {
     pub connections: Vec<ConnectionChange>,
     /// Whether there are more changes than these.
     pub is_truncated: bool,
+    /// The recorded connections that would be denied. Releases up to 0.4.0 record none.
+    #[serde(default)]
+    pub seen: Option<crate::flows::FlowList>,
 }
 
 /// A change for all connections from some Pods to some others.

@@ -308,6 +308,13 @@ pub struct Config {
     #[arg(long, help_heading = PODS, value_name = "cut|keep", default_value = "cut")]
     pub policy_established: PolicyEstablished,
 
+    /// Remember the connections of this node's Pods for a day: on or off
+    ///
+    /// The record serves `weft flows`, dry runs and suggested policies. Off also deletes it.
+    #[arg(long, help_heading = PODS, value_name = "on|off", default_value = "on", action = ArgAction::Set)]
+    #[arg(value_parser = value::switch())]
+    pub record_flows: bool,
+
     /// DNS server for the names of Pods and nodes: auto, on or off
     ///
     /// It listens on the host's address in the mesh. With auto, it is off on Kubernetes, which has its

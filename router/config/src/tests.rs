@@ -111,6 +111,7 @@ fn every_setting_has_a_flag_a_variable_and_a_key() {
         ("realtime", "\"off\"", "off"),
         ("workers", "3", "3"),
         ("policy_established", "\"keep\"", "keep"),
+        ("record_flows", "\"off\"", "off"),
         ("dns", "\"on\"", "on"),
         ("dns_domain", "\"mesh.example\"", "mesh.example"),
         ("kubernetes", "true", "1"),
@@ -171,6 +172,7 @@ fn every_setting_has_a_flag_a_variable_and_a_key() {
     assert!(!config.realtime);
     assert_eq!(config.workers, NonZeroU8::new(3));
     assert_eq!(config.policy_established, PolicyEstablished::Keep);
+    assert!(!config.record_flows);
     assert!(config.kubernetes);
     assert_eq!(config.kubeconfig.as_deref(), Some(Path::new("/k")));
     assert_eq!(config.node_object(), "n1.example");

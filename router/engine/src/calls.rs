@@ -11,7 +11,7 @@ use weft_api::error::ErrorBody;
 use weft_api::members::Accepted;
 use weft_api::peers::{MergeReply, MergeRequest, RemoveReply, RemoveRequest, TargetsReply};
 use weft_api::ping::{PingReply, PingedPod};
-use weft_api::policy::{ChangeReply, Changed, ObjectName, StoredObject};
+use weft_api::policy::{ChangeReply, Changed, ObjectName, Outcome, StoredObject};
 use weft_api::reset::ResetReply;
 use weft_crypto::PeerName;
 use weft_gossip::{Level, Node, ObjectKey, Time, Trust};
@@ -201,7 +201,7 @@ impl Engine {
         self.policy.apply(caller, objects, can_sign, &mut self.mesh.node, now);
     }
 
-    /// Returns what [`Self::apply_objects`] would do with each object, and the cluster to which it would add them.
+    /// Returns what [`Self::apply_objects`] or kubectl would do with each object, and the cluster to which it would add them.
     ///
     /// # Errors
     /// It would refuse them.
@@ -210,8 +210,19 @@ impl Engine {
         objects: &[(ObjectKey, Vec<u8>)],
         now: Time,
     ) -> Result<(Vec<Changed>, Cluster), ErrorBody> {
-        let outcomes = self.policy.outcomes(objects, &self.mesh.node, now)?;
-        Ok((outcomes, self.policy.cluster_for_preview(&self.mesh)))
+        let mut cluster = self.policy.cluster_for_preview(&self.mesh);
+        let Some(kubernetes) = &self.kubernetes else {
+            return Ok((self.policy.outcomes(objects, &self.mesh.node, now)?, cluster));
+        };
+        cluster.tiers.set_hosts(kubernetes.listed_hosts(&self.mesh.node));
+        let known =
+            BTreeSet::from_iter(kubernetes.object_list().into_iter().map(|object| object.id));
+        let names = objects.iter().map(|(key, _)| super::policy::parse::name_of(key));
+        let changed = |object| Changed {
+            outcome: if known.contains(&object) { Outcome::Configured } else { Outcome::Created },
+            object,
+        };
+        Ok((names.map(changed).collect(), cluster))
     }
 
     /// Deletes policies and namespaces.

@@ -24,6 +24,7 @@
 //! | `latches`, `tc` | the filters that keep isolated Pods closed without these tables; their messages |
 //! | `netfilter` | the messages of nftables and of connection tracking |
 //! | `firewall` | the host's own firewall; tests with real packets whether those of Pods pass it |
+//! | [`flows`] | records the Pods' connections |
 //! | [`trace`] | follows a real packet through the kernel |
 //! | `neighbour_table` | notices that the kernel's table of neighbours overflows |
 //! | [`examine`] | finds out for `weft check` what would go wrong, without a change |
@@ -41,6 +42,7 @@ mod dump;
 mod evidence;
 pub mod examine;
 mod firewall;
+pub mod flows;
 mod foreign_rules;
 mod forwarding;
 mod frr;

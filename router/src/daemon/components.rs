@@ -40,6 +40,7 @@ pub(super) struct Components {
     pub(super) routing: Routing,
     pub(super) network_watch: weft_host::NetworkWatch,
     pub(super) enforcer: Enforcer,
+    pub(super) flows: super::flows::Flows,
     /// The DNS server, unless it is off.
     pub(super) dns: Option<Dns>,
     /// Set in API mode.

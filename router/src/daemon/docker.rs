@@ -15,6 +15,7 @@ use tokio::task::spawn_blocking;
 use weft_api::diagnosis::Diagnosis;
 use weft_api::publish::PortProtocol;
 use weft_desired::policy::PolicyState;
+use weft_host::flows::{Ends, Recorder};
 use weft_netio::netns::Netns;
 use weft_netio::opener::{Kind, Opener, convert};
 use weft_policy::{Connection, Endpoint, Family, FlowState, Pod, Protocol, Traffic};
@@ -29,6 +30,7 @@ pub(super) struct DockerHost {
     resolvers: Option<Resolvers>,
     opener: Result<Arc<Opener>, Diagnosis>,
     ranges: Vec<IpNet>,
+    recorder: Option<Arc<Recorder>>,
     policies: ArcSwap<PolicyState>,
     changes: watch::Sender<()>,
 }
@@ -38,11 +40,13 @@ impl DockerHost {
         resolvers: Option<Resolvers>,
         opener: Result<Arc<Opener>, Diagnosis>,
         ranges: Vec<IpNet>,
+        recorder: Option<Arc<Recorder>>,
     ) -> Self {
         Self {
             resolvers,
             opener,
             ranges,
+            recorder,
             policies: ArcSwap::default(),
             changes: watch::Sender::default(),
         }
@@ -127,7 +131,18 @@ impl weft_docker::Host for DockerHost {
         let protocol = if protocol == PortProtocol::Tcp { Protocol::Tcp } else { Protocol::Udp };
         let traffic = Traffic::Port(protocol, pod.port());
         let connection = Connection::new(source, destination, Family::of(client), traffic);
-        cluster.evaluate(&Connection { state: FlowState::Translated, ..connection }).is_allowed()
+        let verdict = cluster.evaluate(&Connection { state: FlowState::Translated, ..connection });
+        // Connection tracking only sees the relay's own connection.
+        if let Some(recorder) = self.recorder.as_ref().filter(|_| !client.is_loopback()) {
+            let port = weft_flows::port_of(protocol, pod.port());
+            let denial =
+                [&verdict.egress, &verdict.ingress].into_iter().find(|decision| !decision.allowed);
+            recorder.note(
+                Ends { source: client, source_port: None, destination: pod.ip(), port },
+                denial.map(ToString::to_string),
+            );
+        }
+        verdict.is_allowed()
     }
 
     fn has_port(&self, name: &str) -> bool {

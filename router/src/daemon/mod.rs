@@ -40,6 +40,7 @@ mod dns;
 mod docker;
 mod enrol;
 mod error;
+mod flows;
 mod inheritance;
 pub mod links;
 mod machine;

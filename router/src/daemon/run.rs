@@ -359,6 +359,8 @@ impl Running {
         let has_address = parts.reset.is_none() && !engine.gateways().is_empty();
         // Clients that wait for a reply get the error that the daemon is stopping.
         drop(engine);
+        // Packets still flow meanwhile.
+        parts.flows.stop(store.dir());
         parts.links.shutdown().await;
         parts.dataplane.shutdown();
         // The next daemon needs the TAP's name as soon as the data directory is free.

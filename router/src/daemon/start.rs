@@ -31,6 +31,7 @@ use super::components::Components;
 use super::dns::Dns;
 use super::docker::DockerHost;
 use super::error::LaunchError;
+use super::flows::Flows;
 use super::links::{self, ControlLinks, LocalNode};
 use super::machine::{Start, begin_start, last_start};
 use super::permits::Permits;
@@ -132,8 +133,9 @@ async fn start_parts(
     let (host_events, host_in) = mpsc::channel(EVENTS);
     let (policy_events, policy_in) = mpsc::channel(EVENTS);
     let events = (host_events, policy_events);
+    let flows = Flows::start(&config);
     let (taps, enforcer, host) =
-        start_host(&config, &identity, &bridge, workers, mtu, events).await?;
+        start_host(&config, &identity, &bridge, workers, mtu, &flows, events).await?;
     let queue_pairs: Vec<_> =
         taps.into_iter().zip(port.data).map(|(tap, socket)| QueuePair { tap, socket }).collect();
 
@@ -186,6 +188,7 @@ async fn start_parts(
         dns.as_ref().map(Dns::resolvers),
         opener,
         config.ipalloc_range.clone(),
+        flows.recorder().ok(),
     ));
     // The node works without the socket of Docker's drivers.
     let docker = (!config.kubernetes)
@@ -230,6 +233,7 @@ async fn start_parts(
         host,
         routing,
         enforcer,
+        flows,
         dns,
         kubernetes,
         name: identity.name(),
@@ -259,6 +263,7 @@ async fn start_host(
     bridge: &Bridge,
     workers: NonZeroU8,
     mtu: u32,
+    flows: &Flows,
     (host_events, policy_events): (mpsc::Sender<HostEvent>, mpsc::Sender<PolicyEvent>),
 ) -> Result<(Vec<Tap>, Enforcer, Reconciler), LaunchError> {
     let tap_exists = |error: &TapError| matches!(error, TapError::Exists { .. });
@@ -275,6 +280,7 @@ async fn start_host(
         cut: config.policy_established == PolicyEstablished::Cut,
         is_all_encrypted: config.trusted_subnets.is_empty() && !weft_host::has_kernel_ports(),
         serves_dns: config.served_domain().is_some(),
+        recorder: flows.recorder().ok(),
     };
     let test_port = TestPort {
         tap,

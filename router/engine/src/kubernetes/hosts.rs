@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use weft_desired::kubernetes::NodeInfo;
@@ -62,18 +63,7 @@ impl ApiMode {
             let inside = gossip.host_addresses(node.parse().ok()?);
             Some(HostAddresses { node: node.clone(), outside: outside.clone(), inside })
         });
-        let host = |SelectableNode { name, peer, labels, addresses }: &SelectableNode| {
-            // This node's own Node names it only when it has a ring.
-            let own = (*name == self.settings.node).then_some(self.node_settings.name);
-            let peer = own.or_else(|| peer.as_ref()?.parse().ok());
-            let inside = peer.map(|it| gossip.host_addresses(it)).unwrap_or_default();
-            Host {
-                node: peer.map(|it| it.to_string()).unwrap_or_default(),
-                name: name.clone(),
-                labels: labels.clone(),
-                addresses: [&inside[..], addresses].concat(),
-            }
-        };
+        let host = |node| self.host_of(node, gossip);
         let (hosts, node_hosts) =
             (hosts.collect(), self.nodes.selectable.iter().flatten().map(host).collect());
         if self.cache.hosts != hosts || self.cache.node_hosts != node_hosts {
@@ -81,6 +71,29 @@ impl ApiMode {
             self.cache.update_policy_set();
             self.invalidate_mirror(now);
             self.changed = true;
+        }
+    }
+
+    /// Returns the hosts of all Nodes, even if no policy names any.
+    pub(crate) fn listed_hosts(&self, gossip: &Node) -> Arc<[Host]> {
+        let listed = self.nodes.listed.iter().flat_map(|all| all.values());
+        listed.map(|node| self.host_of(&node.into(), gossip)).collect()
+    }
+
+    fn host_of(
+        &self,
+        SelectableNode { name, peer, labels, addresses }: &SelectableNode,
+        gossip: &Node,
+    ) -> Host {
+        // This node's own Node names it only when it has a ring.
+        let own = (*name == self.settings.node).then_some(self.node_settings.name);
+        let peer = own.or_else(|| peer.as_ref()?.parse().ok());
+        let inside = peer.map(|it| gossip.host_addresses(it)).unwrap_or_default();
+        Host {
+            node: peer.map(|it| it.to_string()).unwrap_or_default(),
+            name: name.clone(),
+            labels: labels.clone(),
+            addresses: [&inside[..], addresses].concat(),
         }
     }
 }

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use weft_api::networks::LanRoute;
 use weft_api::publish::PublishedPort;
+use weft_flows::Places;
 use weft_gossip::Behind;
 use weft_policy::{Pod, PortSpec, link_local};
 
@@ -27,6 +28,26 @@ pub(super) struct Addresses {
 }
 
 impl Engine {
+    /// Returns the names of hosts and networks, for the record of flows.
+    pub fn places(&self) -> Places {
+        let Addresses { own, hosts, prefixes, aliases, .. } = self.addresses();
+        let networks = prefixes.iter().map(|(prefix, _)| *prefix).chain(
+            aliases.iter().filter(|(gateway, _)| *gateway == own).map(|(_, route)| route.network),
+        );
+        let mut places = Places { networks: networks.collect(), ..Places::default() };
+        for HostAddresses { node, outside, inside } in hosts.iter().chain(self.policy.hosts()) {
+            let nickname =
+                node.parse().ok().and_then(|name| self.mesh.node.nickname(name)).unwrap_or(node);
+            for address in outside.iter().chain(inside) {
+                places.nodes.entry(*address).or_insert_with(|| nickname.to_owned());
+            }
+        }
+        places
+            .own
+            .extend(hosts.iter().take(1).flat_map(|own| own.outside.iter().chain(&own.inside)));
+        places
+    }
+
     pub(super) fn addresses(&self) -> Addresses {
         let (node, us) = (&self.mesh.node, self.name());
         let mut all = Addresses { own: us.to_string(), ..Addresses::default() };

@@ -42,7 +42,7 @@ use weft_desired::policy::{Basis, InForce, PolicyEvent, PolicyState, Warnings};
 use weft_gossip::{DiskWrite, Feature, Node, Saved, Time};
 use weft_layout::Mac;
 use weft_policy::nft::{Gateway, Port};
-use weft_policy::{Cluster, MeshAddresses, Pod, PodGroup};
+use weft_policy::{Cluster, MeshAddresses, NetworkPolicy, Pod, PodGroup};
 
 use super::confirm::Unfinished;
 use super::orders::Orders;
@@ -335,6 +335,13 @@ impl Policy {
     /// Returns the hosts that the ordered policies know.
     pub(crate) fn hosts(&self) -> &[HostAddresses] {
         &self.hosts
+    }
+
+    /// Returns a policy as it would be enforced: the address of a Node also names its host in the mesh.
+    pub fn as_enforced(&self, policy: NetworkPolicy) -> NetworkPolicy {
+        let mut policy = Arc::new(policy);
+        hosts::add_aliases(&mut policy, &self.hosts);
+        Arc::unwrap_or_clone(policy)
     }
 
     /// Returns the part of `weft status` about policies.

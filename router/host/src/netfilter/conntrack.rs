@@ -9,6 +9,7 @@
 //! every new connection. It makes room only by deleting unanswered ones. Two Pods can fill the table within seconds by
 //! opening TCP connections to each other, and the kernel keeps an idle connection for five days.
 
+pub(crate) mod events;
 mod hold;
 mod index;
 
@@ -70,6 +71,9 @@ const SPARSE: usize = 10;
 const DRAINING_TIME: u32 = 2;
 /// The same if a policy denies it. On a congested line, a reply can be under way for several seconds.
 const BLOCKING_TIME: u32 = 10;
+
+/// The lowest port that Linux gives to clients by default.
+pub(crate) const FIRST_CLIENT_PORT: u16 = 32768;
 
 pub(super) const AF_INET: u8 = 2;
 pub(super) const AF_INET6: u8 = 10;

@@ -1,7 +1,7 @@
 //! A thread that reads netfilter's unsolicited messages: notifications and logged packets.
 
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::thread::JoinHandle;
 
 use tracing::warn;
@@ -20,10 +20,9 @@ impl Listener {
         socket: Netfilter,
         mut each: impl FnMut(Option<(u8, &[u8])>) + Send + 'static,
     ) -> io::Result<Self> {
-        let (stop, running) = io::pipe()?;
-        let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+        Self::run(name, move |stop| {
             loop {
-                match socket.receive(stop.as_fd(), |kind, message| each(Some((kind, message)))) {
+                match socket.receive(stop, |kind, message| each(Some((kind, message)))) {
                     Ok(true) => {}
                     Ok(false) => return,
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -33,7 +32,17 @@ impl Listener {
                     }
                 }
             }
-        })?;
+        })
+    }
+
+    /// Starts a thread that reads by itself. It must end when the other end of the pipe that it gets is closed.
+    pub(crate) fn run(
+        name: &str,
+        read: impl FnOnce(BorrowedFd<'_>) + Send + 'static,
+    ) -> io::Result<Self> {
+        let (stop, running) = io::pipe()?;
+        let thread =
+            std::thread::Builder::new().name(name.to_owned()).spawn(move || read(stop.as_fd()))?;
         Ok(Self(Some((running, thread))))
     }
 }

@@ -5,14 +5,14 @@
 
 use std::io;
 use std::net::IpAddr;
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::time::Instant;
 
 use netlink_sys::constants::NETLINK_NETFILTER;
 use netlink_sys::{Socket, SocketAddr};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::socket::{setsockopt, sockopt};
+use nix::sys::socket::{MsgFlags, recv, setsockopt, sockopt};
 
 /// A subsystem of netfilter (`linux/netfilter/nfnetlink.h`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -160,6 +160,37 @@ impl Netfilter {
             }
         }
         Ok(true)
+    }
+
+    /// Waits until there is an unsolicited message, or the time is over. Returns `false` if the other end of `stop` is closed.
+    pub(crate) fn wait(&self, stop: BorrowedFd<'_>, millis: u16) -> bool {
+        let files = [stop].into_iter().chain(self.0.as_ref().map(AsFd::as_fd));
+        let mut files = Vec::from_iter(files.map(|file| PollFd::new(file, PollFlags::POLLIN)));
+        poll(&mut files, millis).is_err() || files[0].any() == Some(false)
+    }
+
+    /// Returns the attributes of the next message without waiting, or the error that the message reports.
+    pub(crate) fn take<'a>(&self, buffer: &'a mut [u8]) -> io::Result<&'a [u8]> {
+        let socket = self.0.as_ref().ok_or(io::ErrorKind::NotConnected)?;
+        let length = recv(socket.as_raw_fd(), buffer, MsgFlags::MSG_DONTWAIT)?;
+        match messages(buffer.get(..length).unwrap_or_default())
+            .next()
+            .ok_or(io::ErrorKind::InvalidData)?
+        {
+            (ERROR, body) => Err(io::Error::from_raw_os_error(code(body).saturating_neg())),
+            (_, body) => Ok(body.get(GENERIC..).unwrap_or_default()),
+        }
+    }
+
+    /// Returns the reply to a request for one object, without an acknowledgement. It needs fewer system calls than [`Self::ask`].
+    pub(crate) fn get<'a>(
+        &mut self,
+        request: &Request,
+        buffer: &'a mut [u8],
+    ) -> io::Result<&'a [u8]> {
+        let socket = self.0.take().map_or_else(open, Ok)?;
+        self.0.insert(socket).send(&request.bytes(), 0)?;
+        self.take(buffer)
     }
 
     /// Makes room for thousands of unsolicited messages, if the kernel allows it.

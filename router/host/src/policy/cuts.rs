@@ -12,10 +12,7 @@ use weft_policy::nft::{Packet, PacketState, PacketVerdict, Payload, Tightening};
 use weft_policy::{PodGroup, Protocol};
 
 use super::step::Installed;
-use crate::netfilter::conntrack::{Conntrack, Ending, Flow};
-
-/// The lowest port that Linux gives to clients by default.
-const FIRST_CLIENT_PORT: u16 = 32768;
+use crate::netfilter::conntrack::{Conntrack, Ending, FIRST_CLIENT_PORT, Flow};
 
 /// Returns whether a flow may have been tracked without any of its packets arriving, as behind a closed latch.
 pub(super) fn lacks_handshake(flow: &Flow) -> bool {

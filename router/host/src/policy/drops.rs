@@ -11,15 +11,18 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use arc_swap::ArcSwap;
 use nix::net::if_::if_indextoname;
 use weft_api::enforcement::DroppedPacket;
+use weft_api::flows::Port;
+use weft_api::flows::Protocol::{Icmp, Other};
 use weft_desired::policy::PolicyState;
 use weft_layout::Mac;
-use weft_policy::nft::{LOG_GROUP, drop_reason};
+use weft_policy::nft::{LOG_GROUP, drop_reason, is_denial};
 use weft_policy::{Cluster, Connection, Direction, Endpoint, Family, Pod, Protocol, Traffic};
 
 use crate::firewall::dropped::{SAMPLE, Sample};
+use crate::flows::{self, Recorder};
 use crate::netfilter::listener::Listener;
 use crate::netfilter::netlink::{ACK, Netfilter, Request, Subsystem, array, find, number, text};
-use crate::trace::probe::tuple_of;
+use crate::trace::probe::{SIGNATURE, tuple_of};
 
 /// The number of entries that are kept.
 const KEPT: usize = 1000;
@@ -76,6 +79,7 @@ impl Log {
 pub(super) fn start(
     state: Arc<ArcSwap<PolicyState>>,
     log: Arc<Mutex<Log>>,
+    recorder: Option<Arc<Recorder>>,
     sampled: impl Fn(Sample) + Send + 'static,
 ) -> io::Result<Listener> {
     let mut socket = Netfilter::default();
@@ -88,20 +92,55 @@ pub(super) fn start(
     mode.extend([COPY_PACKET, 0]);
     configure(CONFIG_MODE, &mode)?;
     Listener::start("weft-drops", socket, move |message| {
-        let Some((_, message)) = message else { return };
+        let Some((_, message)) = message else {
+            return recorder.iter().for_each(|recorder| recorder.note_unlogged());
+        };
         if text(message, PREFIX) == SAMPLE {
             sample(message, &state.load()).into_iter().for_each(&sampled);
         } else if let Some(packet) = describe(message, &state.load(), now_ms()) {
+            if let Some((recorder, ends)) =
+                recorder.as_ref().zip(denied_connection(message, &packet))
+            {
+                recorder.note(ends, Some(packet.reason.clone()));
+            }
             log.lock().unwrap_or_else(PoisonError::into_inner).push(packet);
         }
     })
 }
 
+/// Returns the connection that a logged packet was to open, if policies or networks have denied it.
+fn denied_connection(message: &[u8], logged: &DroppedPacket) -> Option<flows::Ends> {
+    let header = transport(find(message, PAYLOAD)?)?;
+    if !is_denial(&text(message, PREFIX)) || header.get(14..16) == Some(&SIGNATURE.to_be_bytes()) {
+        return None;
+    }
+    let known = Protocol::ALL.into_iter().find(|protocol| protocol.as_str() == logged.protocol);
+    let (port, identifier) = match known.zip(logged.port) {
+        Some((protocol, number)) => (weft_flows::port_of(protocol, number), header.get(..2)),
+        None if logged.protocol.starts_with("ICMP") => {
+            (Port { protocol: Icmp, port: None }, header.get(4..6))
+        }
+        None => (Port { protocol: Other, port: None }, None),
+    };
+    let source_port = identifier.and_then(|bytes| bytes.try_into().ok()).map(u16::from_be_bytes);
+    Some(flows::Ends {
+        source: logged.source.parse().ok()?,
+        source_port,
+        destination: logged.destination.parse().ok()?,
+        port,
+    })
+}
+
+/// Returns the part of a packet after its IP header.
+fn transport(packet: &[u8]) -> Option<&[u8]> {
+    let first = packet.first()?;
+    packet.get(if first >> 4 == 4 { usize::from(first & 15) * 4 } else { 40 }..)
+}
+
 /// Reads the sample of a new connection.
 fn sample(message: &[u8], state: &PolicyState) -> Option<Sample> {
     let (packet, [.., hook]) = (find(message, PAYLOAD)?, array::<3>(message, PACKET_HEADER)?);
-    let length = if packet.first()? >> 4 == 4 { usize::from(packet.first()? & 15) * 4 } else { 40 };
-    let tuple = tuple_of(packet, packet.get(length..)?)?;
+    let tuple = tuple_of(packet, transport(packet)?)?;
     let name = |attribute| if_indextoname(number(message, attribute)?).ok()?.into_string().ok();
     let port =
         name(PORT_IN).filter(|port| state.ports.contains_key(port) || crate::is_own_port(port));

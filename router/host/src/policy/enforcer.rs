@@ -70,7 +70,8 @@ impl Enforcer {
         let (requests, queue) = mpsc::channel();
         let samples = requests.clone();
         let sampled = move |sample| drop(samples.send(Request::Sample(sample)));
-        let reader = drops::start(named.clone(), Arc::clone(&log), sampled).inspect_err(|error| {
+        let reader = drops::start(named.clone(), Arc::clone(&log), options.recorder.clone(), sampled).inspect_err(|error| {
+            options.recorder.iter().for_each(|recorder| recorder.note_unlogged());
             warn!(
                 %error,
                 "the kernel has no NFLOG, or another program reads weft's group: dropped packets are counted, but not \

@@ -52,6 +52,8 @@ pub struct Options {
     pub is_all_encrypted: bool,
     /// Whether Weft's DNS server answers at the host's addresses in the mesh.
     pub serves_dns: bool,
+    /// The record of flows, unless it is off.
+    pub recorder: Option<std::sync::Arc<crate::flows::Recorder>>,
 }
 
 /// The reason why policies are not enforced.

@@ -25,6 +25,7 @@ use crate::Kept;
 use crate::firewall::dropped::Dropped;
 use crate::firewall::nodes::NodePorts;
 use crate::firewall::passage::{Passage, TestPort};
+use crate::flows::Recorder;
 use crate::frr::Frr;
 use crate::neighbour_table::NeighbourTable;
 use crate::netfilter::conntrack::Usage;
@@ -53,6 +54,7 @@ pub(super) struct Worker {
     observations: events::Sender<HostEvent>,
     /// The state that the log of drops takes the names of Pods from.
     named: Arc<ArcSwap<PolicyState>>,
+    recorder: Option<Arc<Recorder>>,
     /// The newest state to enforce, with the token of its request.
     wanted: Option<(u64, Arc<PolicyState>)>,
     /// The error of the last attempt to enforce that state, if it failed.
@@ -90,6 +92,7 @@ impl Worker {
             node_ports: NodePorts::default(),
             neighbours: NeighbourTable::default(),
             frr: Frr::default(),
+            recorder: options.recorder.clone(),
             kernel: Kernel::new(options, log),
             events,
             observations,
@@ -133,6 +136,7 @@ impl Worker {
                     // Each request contains the complete state, so only the last one matters.
                     Request::Enforce(token, state) => {
                         self.named.store(state.clone());
+                        self.recorder.iter().for_each(|recorder| recorder.set_state(state.clone()));
                         self.wanted = Some((token, state));
                         changed = true;
                     }

@@ -16,6 +16,7 @@ mod table;
 use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
 use std::hash::{BuildHasher, RandomState};
 use std::io;
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
@@ -54,6 +55,17 @@ fn in_use() -> MutexGuard<'static, Vec<Weak<str>>> {
     let mut names = IN_USE.lock().unwrap_or_else(PoisonError::into_inner);
     names.retain(|name| name.strong_count() > 0);
     names
+}
+
+/// The sources of the last probes, which the record of flows leaves out, each with its time.
+static PROBES: Mutex<VecDeque<(SocketAddr, Instant)>> = Mutex::new(VecDeque::new());
+const MAX_PROBES: usize = 256;
+const PROBE_TIME: Duration = Duration::from_secs(60);
+
+/// Returns whether a flow from this source belongs to a recent trace.
+pub(crate) fn is_probe(source: SocketAddr) -> bool {
+    let all = PROBES.lock().unwrap_or_else(PoisonError::into_inner);
+    all.iter().any(|(known, time)| *known == source && time.elapsed() < PROBE_TIME)
 }
 
 /// Returns a random token for a trace.
@@ -157,11 +169,19 @@ impl Watch {
             tuple.source.set_port(port);
             if !flow::exists(&mut self.netlink, tuple)? {
                 run(&self.tables.confinement(tuple))?;
-                self.flows.insert(tuple);
+                self.note_flow(tuple);
                 return Ok(Probe { tuple, number });
             }
         }
         Err(io::Error::other("all source ports are in use"))
+    }
+
+    fn note_flow(&mut self, tuple: Tuple) {
+        if self.flows.insert(tuple) && self.can_reply() {
+            let mut all = PROBES.lock().unwrap_or_else(PoisonError::into_inner);
+            all.push_front((tuple.source, Instant::now()));
+            all.truncate(MAX_PROBES);
+        }
     }
 
     /// Sends a probe.
@@ -212,7 +232,7 @@ impl Watch {
             }
         }
         let Some(sighting) = events::conclude(&seen) else { return Ok(None) };
-        self.flows.insert(sighting.leg.first);
+        self.note_flow(sighting.leg.first);
         if self.can_reply() && matches!(sighting.leg.end, LegEnd::Lost { .. }) {
             self.waiting_until = Some(deadline + RESOLUTION_TIME);
         }

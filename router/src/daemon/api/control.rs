@@ -24,8 +24,8 @@ use weft_policy::PortSpec;
 
 use super::views::views;
 use super::{
-    ApiError, ApiResult, CommandSender, JsonBody, call, done, invalid, members, objects, read,
-    remote, settings, unreadable,
+    ApiError, ApiResult, CommandSender, JsonBody, call, done, flows, invalid, members, objects,
+    read, remote, settings, unreadable,
 };
 use crate::daemon::components::Components;
 use crate::daemon::dns::host_search;
@@ -41,6 +41,8 @@ pub(super) fn router(commands: CommandSender) -> axum::Router {
         .route(path::CHECK_SETTINGS, post(settings::check))
         .route(path::RELOAD_SETTINGS, post(settings::reload))
         .route(path::MATRIX, post(matrix))
+        .route(path::FLOWS, post(flows::list))
+        .route(path::SUGGEST, post(flows::suggest))
         .route(path::RESET, call(reset))
         .route(path::MEMBERS, read(members::membership))
         .route(path::TOKENS, get(members::tokens))

@@ -5,6 +5,7 @@
 
 mod control;
 mod done;
+mod flows;
 mod members;
 mod objects;
 mod remote;

@@ -113,11 +113,20 @@ pub(super) async fn preview(
     let Request { bodies, objects, .. } = Request::parse(body)?;
     let has_tiers = objects.iter().any(|it| matches!(it, Object::ClusterNetworkPolicy(_)));
     let read = move |node: &Components| {
-        let ends_rollback = has_tiers && !node.engine.gossip().uses(Feature::TIERS.level);
-        (node.engine.preview_objects(&bodies, node.clock.now()), ends_rollback)
+        let ends_rollback = has_tiers
+            && node.kubernetes.is_none()
+            && !node.engine.gossip().uses(Feature::TIERS.level);
+        let objects = Vec::from_iter(objects.into_iter().map(|object| match object {
+            Object::NetworkPolicy(policy) => {
+                Object::NetworkPolicy(node.engine.policy.as_enforced(policy))
+            }
+            other => other,
+        }));
+        (node.engine.preview_objects(&bodies, node.clock.now()), objects, ends_rollback)
     };
-    let Json((found, ends_rollback)) = commands.read(read).await?;
+    let Json((found, objects, ends_rollback)) = commands.read(read).await?;
     let (outcomes, before) = found.map_err(ApiError)?;
+    let survey = super::flows::survey(&commands, None).await?;
     let compare = move || {
         let mut after = before.clone();
         for object in objects.iter().cloned() {
@@ -145,6 +154,7 @@ pub(super) async fn preview(
             warnings,
             connections,
             is_truncated: found.len() > MAX_PREVIEW,
+            seen: Some(survey.denied_by(&before, &after)),
         }
     };
     tokio::task::spawn_blocking(compare).await.map(Json).map_err(|error| invalid(error.to_string()))

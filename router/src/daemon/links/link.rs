@@ -66,7 +66,12 @@ impl Link {
         let gossip_enabled = Arc::new(AtomicBool::new(true));
         connection.set_max_concurrent_bi_streams(MAX_STREAMS.into());
         let answerer = shared.answerer.clone();
-        tokio::spawn(query::serve(connection.clone(), gossip_enabled.clone(), answerer));
+        tokio::spawn(query::serve(
+            admitted.peer,
+            connection.clone(),
+            gossip_enabled.clone(),
+            answerer,
+        ));
         tokio::spawn(read(id, recv, connection.clone(), shared.clone(), gossip_enabled.clone()));
         let (size_used, traffic) = Default::default();
         Self { connection, queue, gossip_enabled, epochs, tunnel, size_used, traffic }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use quinn::{Connection, ReadToEndError, RecvStream, SendStream};
 use tokio::time::timeout;
+use weft_crypto::PeerName;
 
 use super::frame::Throttle;
 
@@ -48,9 +49,9 @@ pub(in crate::daemon) struct Answer {
     pub(in crate::daemon) body: Vec<u8>,
 }
 
-/// A function that answers queries.
+/// A function that answers the queries of a peer.
 pub(in crate::daemon) type Answerer =
-    Arc<dyn Fn(Query) -> Pin<Box<dyn Future<Output = Answer> + Send>> + Send + Sync>;
+    Arc<dyn Fn(PeerName, Query) -> Pin<Box<dyn Future<Output = Answer> + Send>> + Send + Sync>;
 
 /// The reason why a query has no answer.
 #[derive(Debug, thiserror::Error)]
@@ -102,12 +103,17 @@ impl QuerySender {
 
 /// Answers the queries of a peer, one at a time, until the connection ends. While `enabled` is false, there are no
 /// answers.
-pub(super) async fn serve(connection: Connection, enabled: Arc<AtomicBool>, answerer: Answerer) {
+pub(super) async fn serve(
+    peer: PeerName,
+    connection: Connection,
+    enabled: Arc<AtomicBool>,
+    answerer: Answerer,
+) {
     let mut limit = Throttle::default();
     while let Ok((send, recv)) = connection.accept_bi().await {
         limit.wait_for(COST).await;
         if enabled.load(Ordering::Relaxed)
-            && let Some(answer) = find_answer(recv, &answerer).await
+            && let Some(answer) = find_answer(peer, recv, &answerer).await
         {
             limit.wait_for(answer.body.len() * COST_OF_BYTE).await;
             // A peer that does not read its answer only delays its own next one.
@@ -117,9 +123,9 @@ pub(super) async fn serve(connection: Connection, enabled: Arc<AtomicBool>, answ
 }
 
 /// Returns the answer to a query, or `None` if the query is malformed or incomplete.
-async fn find_answer(mut recv: RecvStream, answerer: &Answerer) -> Option<Answer> {
+async fn find_answer(peer: PeerName, mut recv: RecvStream, answerer: &Answerer) -> Option<Answer> {
     let query = timeout(DEADLINE, recv.read_to_end(MAX_QUERY)).await.ok()?.ok()?;
-    Some(answerer(Query::decode(&query)?).await)
+    Some(answerer(peer, Query::decode(&query)?).await)
 }
 
 async fn send_answer(mut send: SendStream, answer: &Answer) -> Result<(), quinn::WriteError> {

@@ -19,6 +19,7 @@
 //! | `claims` | the addresses in the host's LANs at which limited members were found or not, as JSON | when they change |
 //! | `inheritance` | the shared objects of the former node; empty once the new one knows its mesh | by a reset |
 //! | `settings` | the ConfigMap and the Node's labels with which the daemon has last worked, as JSON | when it has shown that |
+//! | `flows` | the record of flows, as JSON | at a stop; at most hourly if it has new rows |
 //! | `reset` | the new identity and the state that a reset keeps; deleted when the reset is complete | before a reset deletes anything |
 //!
 //! All files except `lock` and the journals are [`envelope`]s: a header with a checksum, then the content. Each is
@@ -81,6 +82,9 @@ pub(super) const ADMISSIONS: &str = "admissions";
 
 /// The file with the last good settings of a node of Kubernetes.
 pub(super) const SETTINGS: &str = "settings";
+
+/// The file with the record of flows.
+pub(super) const FLOWS: &str = "flows";
 
 /// The advice about damage that the daemon found at its start, and could do without.
 const CHECK_DISK: &str = "check the disk, then restart weft to end this warning";

@@ -16,7 +16,7 @@ use weft_gossip::Inheritance;
 
 use super::journal::{CHECKPOINT, JOURNAL, Journal, write_checkpoint};
 use super::{
-    ADMISSIONS, IDENTITY, PERMITS, SETTINGS, Store, StoreError, envelope, json, read_json,
+    ADMISSIONS, FLOWS, IDENTITY, PERMITS, SETTINGS, Store, StoreError, envelope, json, read_json,
     write_json,
 };
 use crate::daemon::random::random;
@@ -144,7 +144,7 @@ fn is_state(file: &str) -> bool {
     let is_numbered =
         |prefix| name.strip_prefix(prefix).is_some_and(|rest: &str| rest.parse::<u64>().is_ok());
     Kind::ALL.map(Kind::file_name).contains(&name)
-        || [ADMISSIONS, IDENTITY, PERMITS, SETTINGS, super::format0::HEARD].contains(&name)
+        || [ADMISSIONS, FLOWS, IDENTITY, PERMITS, SETTINGS, super::format0::HEARD].contains(&name)
         || [JOURNAL, CHECKPOINT].into_iter().any(is_numbered)
         || copied == Some(NAME)
 }

@@ -1,0 +1,164 @@
+//! Records the connections of this node's Pods, from connection tracking and from the log of denied packets. It changes nothing.
+
+mod names;
+mod tracker;
+
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use ipnet::IpNet;
+use weft_desired::policy::PolicyState;
+use weft_flows::{Namespaces, Omission, Places, Record, Report, Saved};
+
+use crate::netfilter::conntrack::events;
+use crate::netfilter::listener::Listener;
+use crate::netfilter::netlink::Netfilter;
+pub use names::Ends;
+use names::Names;
+use tracker::Tracker;
+
+/// The time for which new flows gather. Most have their reply by then, so one look at each is enough.
+const GATHERING: Duration = Duration::from_millis(25);
+
+/// The time between two rounds without new flows, in milliseconds.
+const IDLE: u16 = 1000;
+
+/// The time between two listings of all flows without a cause, and the least one, as a multiple of a listing's duration.
+const LISTING_INTERVAL: Duration = Duration::from_secs(600);
+const LISTING_REST: u32 = 50;
+
+/// The least time before the record is saved for the first time, and again.
+const FIRST_SAVING: Duration = Duration::from_secs(600);
+const SAVING_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// The record of this node, and its sources.
+#[derive(Debug)]
+pub struct Recorder {
+    tracker: Mutex<Tracker>,
+    events: Netfilter,
+    ranges: Arc<[IpNet]>,
+    /// The socket for listings, and the earliest time of the next one.
+    listing: Mutex<(Netfilter, Instant)>,
+}
+
+/// The handle of the thread that feeds a [`Recorder`]. Dropping it ends the thread.
+#[derive(Debug)]
+pub struct Recording {
+    _thread: Listener,
+}
+
+fn unix_time() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+}
+
+impl Recorder {
+    /// Continues a saved record, or begins one. `save` gets it at long intervals, and only if it has new rows.
+    ///
+    /// # Errors
+    /// The kernel refuses the socket or the thread.
+    pub fn start(
+        saved: Option<Saved>,
+        ranges: &[IpNet],
+        save: impl Fn(Saved) + Send + 'static,
+    ) -> io::Result<(Arc<Self>, Recording)> {
+        let (record, now) = Record::open(saved, unix_time());
+        let recorder = Arc::new(Self {
+            tracker: Tracker::new(record, now).into(),
+            events: events::subscribe()?,
+            ranges: ranges.into(),
+            listing: (Netfilter::default(), Instant::now()).into(),
+        });
+        let shared = recorder.clone();
+        Ok((
+            recorder,
+            Recording { _thread: Listener::run("weft-flows", move |stop| shared.run(stop, save))? },
+        ))
+    }
+
+    fn tracker(&self) -> MutexGuard<'_, Tracker> {
+        self.tracker.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn run(&self, stop: BorrowedFd<'_>, save: impl Fn(Saved)) {
+        let (mut listed, mut saving) = (Instant::now(), Instant::now() + FIRST_SAVING);
+        while self.events.wait(stop, IDLE) {
+            std::thread::sleep(GATHERING);
+            let mut tracker = self.tracker();
+            tracker.round(&self.events, false);
+            let (has_missed, has_news) = (tracker.has_missed, tracker.record.has_news());
+            drop(tracker);
+            if (has_missed || listed.elapsed() >= LISTING_INTERVAL) && self.list() {
+                listed = Instant::now();
+            }
+            if has_news && Instant::now() >= saving {
+                saving = Instant::now() + SAVING_INTERVAL;
+                save(self.saved());
+            }
+        }
+    }
+
+    /// Goes through all tracked flows, unless that has just been done. Returns whether it has.
+    fn list(&self) -> bool {
+        let Ok(mut listing) = self.listing.try_lock() else { return false };
+        let ((netlink, earliest), start) = (&mut *listing, Instant::now());
+        let mut tracker = self.tracker();
+        if start < *earliest || tracker.names.as_ref().is_none_or(Names::lacks_pods) {
+            return false;
+        }
+        let now = tracker.now();
+        tracker.record.expire(now);
+        tracker.has_missed = false;
+        drop(tracker);
+        let mut last_round = start;
+        let result = events::list(netlink, |flow, is_open| {
+            let mut tracker = self.tracker();
+            tracker.note_listed(flow, is_open);
+            if last_round.elapsed() >= GATHERING {
+                tracker.round(&self.events, false);
+                last_round = Instant::now();
+            }
+        });
+        if result.is_err() || !events::are_reported() {
+            self.tracker().miss(Omission::Unreported, None);
+        }
+        *earliest = Instant::now() + start.elapsed() * LISTING_REST;
+        true
+    }
+
+    /// Takes the names from a new state. This must come before the flows of Pods that have ended are deleted.
+    pub(crate) fn set_state(&self, state: Arc<PolicyState>) {
+        let mut tracker = self.tracker();
+        tracker.round(&self.events, true);
+        tracker.names = Some(Names::new(state, self.ranges.clone()));
+    }
+
+    /// Notes a connection that connection tracking does not show: a denied one with its rule, or a relayed one.
+    pub fn note(&self, ends: Ends, denial: Option<String>) {
+        self.tracker().note_judged(ends, denial);
+    }
+
+    /// Notes that denied packets are missing from the kernel's log.
+    pub(crate) fn note_unlogged(&self) {
+        self.tracker().miss(Omission::Unlogged, None);
+    }
+
+    /// Returns the flows of the last seconds that have an end in one of these namespaces. It blocks.
+    pub fn report(&self, seconds: Option<u32>, namespaces: &Namespaces, places: &Places) -> Report {
+        self.list();
+        let mut tracker = self.tracker();
+        tracker.round(&self.events, true);
+        tracker.stop_waiting(|address| places.nodes.contains_key(&address));
+        let now = tracker.now();
+        tracker.record.report(seconds, namespaces, places, now)
+    }
+
+    /// Returns the record for the disk.
+    pub fn saved(&self) -> Saved {
+        let mut tracker = self.tracker();
+        tracker.round(&self.events, true);
+        let now = tracker.now();
+        tracker.record.save(now, unix_time())
+    }
+}
