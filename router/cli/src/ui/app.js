@@ -1,116 +1,32 @@
-// Reads the data of the mesh every two seconds, and draws the page.
+// Shows one of the two views, and keeps it up to date.
 
-import { drawMap } from "./map.js";
-import { nodePanel, overviewPanel, podPanel } from "./panel.js";
+import { mesh } from "./hosts.js";
+import { services } from "./services.js";
 
-const INTERVAL = 2000;
-// In a larger mesh, only the selected node is asked for its Pods and traffic.
-const ASK_ALL = 40;
-
-const [map, panel, summary, search] =
-  ["map", "panel", "summary", "search"].map((id) => document.getElementById(id));
-
-const mesh = {
-  status: undefined, nodes: [], problems: [], peers: [], history: [], networks: [], exits: [],
-  // By the name of the node: this node's traffic with it, its Pods, its dropped packets, and its last counters.
-  rates: new Map(), pods: new Map(), drops: new Map(), counters: new Map(),
-  selected: undefined, search: "", port: "80/tcp", verdicts: undefined, policyError: undefined,
-  select(selected) {
-    Object.assign(mesh, { selected, verdicts: undefined, policyError: undefined, history: [] });
-    refresh();
-  },
-  setPort(port) {
-    mesh.port = port;
-    refresh();
-  },
-};
-
-async function ask(path, body) {
-  const headers = { authorization: `Bearer ${location.hash.slice(1)}`, "content-type": "application/json" };
-  const response = await fetch(`/v1/${path}`, { method: body ? "POST" : "GET", headers, body: body && JSON.stringify(body) });
-  const answer = await response.json();
-  if (!response.ok) throw new Error(answer.message);
-  return answer;
-}
-
-// Reads the traffic of a node, and computes the rates since the last reading.
-async function readTraffic(name, isOwn) {
-  const now = await ask(`at/${name}/traffic`);
-  const before = mesh.counters.get(name) ?? now;
-  mesh.counters.set(name, now);
-  const seconds = Math.max(now.time_ms - before.time_ms, 1) / 1000;
-  const rates = (item, earlier) => ["sent", "received"].map((key) =>
-    Math.max(item[key] - (earlier ?? item)[key], 0) * 8 / seconds);
-  mesh.drops.set(name, now.drops.filter((drop) => !drop.normal));
-  mesh.pods.set(name, now.pods.map((pod) => {
-    const [sentRate, receivedRate] = rates(pod, before.pods.find((other) => other.address === pod.address));
-    return { ...pod, sentRate, receivedRate };
-  }));
-  if (!isOwn) return;
-  mesh.rates = new Map(now.peers.map((peer) => {
-    const [sent, received] = rates(peer, before.peers.find((other) => other.peer === peer.peer));
-    return [peer.peer, { sent, received }];
-  }));
-}
-
-// Finds out which Pods may connect to the selected one.
-async function readPolicies({ pod }) {
-  try {
-    const { pods, matrix } = await ask("policy/matrix", { port: mesh.port });
-    const column = pods.indexOf(pod);
-    const verdict = (row) => (matrix[row][column] === "." ? "allowed" : "denied");
-    mesh.verdicts = new Map(pods.map((name, row) => [name, verdict(row)]).filter(([name]) => name !== pod));
-    mesh.policyError = undefined;
-  } catch (error) {
-    Object.assign(mesh, { verdicts: undefined, policyError: error.message });
-  }
-}
-
-async function read() {
-  [mesh.status, mesh.nodes, mesh.problems] = await Promise.all([ask("status"), ask("status/nodes"), ask("problems")]);
-  [mesh.networks, mesh.exits] = mesh.status.networks ? await Promise.all([ask("networks"), ask("exits")]) : [[], []];
-  const own = mesh.status.router.name;
-  const isSmall = mesh.nodes.length <= ASK_ALL;
-  mesh.peers = isSmall ? await ask("status/peers") : [];
-  const chosen = mesh.selected?.node;
-  const asked = mesh.nodes.filter((node) => node.state === "own" ||
-    (node.state === "reachable" && (isSmall || node.peer === chosen)));
-  // A node that does not answer keeps its last data.
-  await Promise.allSettled(asked.map((node) => readTraffic(node.peer, node.peer === own)));
-  const shown = asked.some((node) => node.peer === chosen) ? chosen : own;
-  mesh.history = await ask(`at/${shown}/traffic/history`).catch(() => []);
-  if (mesh.selected?.pod) await readPolicies(mesh.selected);
-}
-
-function draw() {
-  const reachable = mesh.nodes.filter((node) => node.state === "own" || node.state === "reachable").length;
-  const pods = mesh.nodes.reduce((sum, node) => sum + node.active, 0);
-  summary.textContent = `${mesh.status.router.nickname}: ${reachable} of ${mesh.nodes.length} nodes reachable, ` +
-    `${pods.toLocaleString("en")} addresses in use`;
-  drawMap(map, mesh);
-  // Typing must not be interrupted.
-  if (panel.contains(document.activeElement) && document.activeElement.tagName === "INPUT") return;
-  const node = mesh.nodes.find((one) => (one.peer ?? one.address) === mesh.selected?.node);
-  const pod = node && mesh.pods.get(node.peer)?.find((one) => one.pod === mesh.selected.pod);
-  const content = pod ? podPanel(mesh, node, pod) : node ? nodePanel(mesh, node) : overviewPanel(mesh);
-  panel.replaceChildren(...content.filter((part) => part !== ""));
-}
+const name = new URLSearchParams(location.search).get("view") === "hosts" ? "hosts" : "services";
+const view = name === "hosts" ? mesh : services;
 
 let timer;
-async function refresh() {
+view.refresh = async () => {
   clearTimeout(timer);
   try {
-    await read();
-    draw();
+    // Each reading costs traffic on the uplinks of other nodes.
+    if (!document.hidden) await view.read().then(view.draw);
   } catch (error) {
-    summary.textContent = `No data: ${error.message}`;
+    document.getElementById("summary").textContent = `No data: ${error.message}`;
   }
   clearTimeout(timer);
-  timer = setTimeout(refresh, INTERVAL);
-}
+  timer = setTimeout(view.refresh, view.interval);
+};
 
-search.addEventListener("input", () => {
-  mesh.search = search.value.trim().toLowerCase();
-  if (mesh.status) draw();
+document.body.className = name;
+for (const link of document.querySelectorAll("nav a")) {
+  link.hash = location.hash;
+  link.ariaCurrent = link.search.endsWith(name) ? "page" : null;
+}
+document.getElementById("search").addEventListener("input", ({ target }) => {
+  view.search = target.value.trim().toLowerCase();
+  if (view.status) view.draw();
 });
-refresh();
+document.addEventListener("visibilitychange", view.refresh);
+view.refresh();

@@ -1,6 +1,14 @@
-// Creates elements, and formats numbers. Texts from other nodes only ever become text, never markup.
+// Reads data, creates elements, and formats numbers. Texts from other nodes only ever become text, never markup.
 
 const SVG = "http://www.w3.org/2000/svg";
+
+export async function ask(path, body) {
+  const headers = { authorization: `Bearer ${location.hash.slice(1)}`, "content-type": "application/json" };
+  const response = await fetch(`/v1/${path}`, { method: body ? "POST" : "GET", headers, body: body && JSON.stringify(body) });
+  const answer = await response.json();
+  if (!response.ok) throw new Error(answer.message);
+  return answer;
+}
 
 function build(element, attributes, children) {
   for (const [name, value] of Object.entries(attributes)) {

@@ -69,10 +69,9 @@ function pods(mesh, node, [x, y]) {
   const list = mesh.pods.get(node.peer) ?? [];
   return list.slice(0, PODS).map((pod, at) => {
     const angle = 2 * Math.PI * at / PODS - Math.PI / 2;
-    const verdict = mesh.verdicts?.get(pod.pod);
     const selected = mesh.selected?.pod === pod.pod ? " selected" : "";
     return svg("circle", {
-      class: `pod ${verdict ?? ""}${selected}`,
+      class: `pod${selected}`,
       r: POD,
       cx: x + (NODE + 10) * Math.cos(angle),
       cy: y + (NODE + 10) * Math.sin(angle),

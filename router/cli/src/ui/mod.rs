@@ -4,6 +4,8 @@
 //! printed address, because any local user can connect to the port, but only root to the daemon. The page can read the
 //! data of all nodes, and change nothing.
 
+mod layout;
+
 use std::future::pending;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -16,17 +18,21 @@ use axum::routing::get;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use weft_api::path;
-use weft_client::{Client, ClientError, DEFAULT_TIMEOUT};
+use weft_client::{CHANGE_TIMEOUT, Client, ClientError};
 use weft_server_limits::{UI, http};
 
 use super::args::UiArgs;
 use super::{Failure, block_on, output, random_bytes, render};
 
 /// The files of the page, with their content types.
-const FILES: [(&str, &str, &str); 6] = [
+const FILES: [(&str, &str, &str); 10] = [
     ("/", "text/html; charset=utf-8", include_str!("index.html")),
     ("/style.css", "text/css; charset=utf-8", include_str!("style.css")),
     ("/app.js", "text/javascript; charset=utf-8", include_str!("app.js")),
+    ("/hosts.js", "text/javascript; charset=utf-8", include_str!("hosts.js")),
+    ("/services.js", "text/javascript; charset=utf-8", include_str!("services.js")),
+    ("/graph.js", "text/javascript; charset=utf-8", include_str!("graph.js")),
+    ("/cards.js", "text/javascript; charset=utf-8", include_str!("cards.js")),
     ("/map.js", "text/javascript; charset=utf-8", include_str!("map.js")),
     ("/panel.js", "text/javascript; charset=utf-8", include_str!("panel.js")),
     ("/elements.js", "text/javascript; charset=utf-8", include_str!("elements.js")),
@@ -38,6 +44,9 @@ const SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 
 
 /// The path of the problems as `weft status` words them. This process answers it, not the daemon.
 const PROBLEMS: &str = "/v1/problems";
+
+/// The path at which this process arranges the map of services.
+const LAYOUT: &str = "/v1/layout";
 
 /// The data that all requests share.
 struct Server {
@@ -97,9 +106,19 @@ async fn data(
         let message = "open the address that `weft ui` prints";
         return (StatusCode::FORBIDDEN, axum::Json(json!({"message": message}))).into_response();
     }
+    if uri.path() == LAYOUT {
+        let arrange = move || layout::arrange(&serde_json::from_slice(&body).ok()?);
+        return match tokio::task::spawn_blocking(arrange).await {
+            Ok(Some(layout)) => axum::Json(layout).into_response(),
+            _ => {
+                (StatusCode::BAD_REQUEST, axum::Json(json!({"message": "cannot arrange this map"})))
+                    .into_response()
+            }
+        };
+    }
     // The daemon itself ensures that requests below `AT` change nothing.
     let is_below = uri.path().strip_prefix(path::AT).is_some_and(|rest| rest.starts_with('/'));
-    let is_safe = is_below || uri.path() == path::MATRIX;
+    let is_safe = is_below || [path::MATRIX, path::FLOWS].contains(&uri.path());
     let client = if is_safe { &server.client } else { &server.reader };
     let target = uri.path_and_query().map_or(uri.path(), |target| target.as_str());
     match ask(client, target, &body).await {
@@ -121,5 +140,5 @@ async fn ask(client: &Client, target: &str, body: &[u8]) -> Result<Value, Client
     }
     let body: Value =
         serde_json::from_slice(body).map_err(|error| ClientError::Protocol(error.to_string()))?;
-    client.post(target, &body, DEFAULT_TIMEOUT).await
+    client.post(target, &body, CHANGE_TIMEOUT).await
 }

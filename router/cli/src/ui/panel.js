@@ -58,10 +58,6 @@ export function nodePanel(mesh, node) {
 }
 
 export function podPanel(mesh, node, pod) {
-  const verdicts = [...(mesh.verdicts ?? [])];
-  const names = (kind) => verdicts.filter(([, verdict]) => verdict === kind).map(([name]) => html("li", {}, name));
-  const [allowed, denied] = [names("allowed"), names("denied")];
-  const port = html("input", { value: mesh.port, size: 10, "aria-label": "Port", onchange: () => mesh.setPort(port.value) });
   return [
     back(mesh),
     html("h2", {}, pod.pod),
@@ -71,10 +67,5 @@ export function podPanel(mesh, node, pod) {
       ["Sends", rate(pod.sentRate)],
       ["Receives", rate(pod.receivedRate)],
     ]),
-    html("h3", {}, "Who may connect to it"),
-    html("p", {}, "Port ", port),
-    mesh.policyError ? html("p", { class: "problem" }, mesh.policyError) : "",
-    html("h3", {}, `Allowed (${allowed.length})`), html("ul", {}, allowed),
-    html("h3", {}, `Denied by policies (${denied.length})`), html("ul", {}, denied),
   ];
 }
