@@ -2,6 +2,7 @@
 //! settings of `weft launch`, together with those from the other sources.
 
 mod cluster;
+mod flows;
 mod host;
 mod join;
 mod launch;
@@ -18,6 +19,7 @@ use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 
 pub(super) use cluster::{ClusterArgs, ClusterCommand, MigrateArgs};
+pub(super) use flows::{FlowsArgs, SuggestArgs};
 use host::{AFTER_BGP_HELP, AFTER_CHECK_HELP, AFTER_PING_HELP, AFTER_TRACE_HELP};
 pub(super) use host::{
     BgpArgs, CheckArgs, CniDirs, PingArgs, RoutingDaemon, SetupCniArgs, Switch, TraceArgs, UiArgs,
@@ -105,12 +107,20 @@ pub(super) enum Command {
     /// mesh. Fails if the packet does not arrive, or if a step cannot be verified.
     #[command(after_help = AFTER_TRACE_HELP)]
     Trace(TraceArgs),
+    /// Show who talks to whom in the whole mesh
+    ///
+    /// Asks all nodes for the connections of their Pods during the last day. An END is the name of a workload, Compose
+    /// service or node, NAMESPACE/NAME, an address, or a prefix.
+    #[command(
+        after_help = "Examples:\n  weft flows --namespace shop --since 10m\n  weft flows --to shop/db --outcome denied --follow"
+    )]
+    Flows(FlowsArgs),
     /// Watch nodes, Pods and dropped packets of the whole mesh in a terminal
     Top,
     /// Show a map of the mesh in the browser
     ///
     /// Serves a page on this host until it is interrupted, and prints the page's address. The page shows
-    /// nodes, paths, traffic, Pods and who may connect to them. It can change nothing.
+    /// services with their connections, and nodes with their paths and traffic. It can change nothing.
     Ui(UiArgs),
     /// Add or replace the peers that the daemon dials
     Connect(ConnectArgs),

@@ -17,7 +17,7 @@ pub(super) const TASKS: [(&str, &[&str]); 7] = [
     ("Connect other networks", &["expose", "hide", "route", "exit", "bgp"]),
     ("Connect nodes", &["connect", "forget", "merge", "cluster"]),
     ("Decide who is a member", &["member", "token", "secret"]),
-    ("Watch the mesh", &["top", "ui", "wait", "bugreport"]),
+    ("Watch the mesh", &["flows", "top", "ui", "wait", "bugreport"]),
 ];
 
 const AFTER_HELP: &str = "\

@@ -15,6 +15,7 @@ mod cluster;
 mod compose;
 mod dns;
 mod enforcement;
+mod flows;
 mod help;
 mod invitation;
 mod ipam;
@@ -171,6 +172,7 @@ fn dispatch(cli: Cli, local: &dyn Local) -> Result<(), Failure> {
         Command::Check(args) => check::check(client, &args, local),
         Command::Ping(args) => ping::ping(client, &args),
         Command::Trace(args) => trace::trace(client, &args),
+        Command::Flows(args) => block_on(flows::flows(client, &args)),
         Command::Top => top::top(client),
         Command::Ui(args) => ui::ui(client, &args),
         Command::Ipam(IpamCommand::Check { release }) => ipam::check(client, release),
@@ -184,6 +186,7 @@ fn dispatch(cli: Cli, local: &dyn Local) -> Result<(), Failure> {
             PolicyCommand::Explain(args) => enforcement::explain(client, &args),
             PolicyCommand::Drops(args) => block_on(enforcement::drops(client, &args)),
             PolicyCommand::Apply(args) => policy::objects::apply(client, &args),
+            PolicyCommand::Suggest(args) => flows::suggest(client, &args),
             PolicyCommand::Get(args) => policy::objects::get(client, &args),
             PolicyCommand::Delete(args) => policy::objects::delete(client, &args),
         },

@@ -15,12 +15,21 @@ pub(super) fn print(text: &str) -> Result<(), Failure> {
     print_bytes(redact(text).as_bytes())
 }
 
+/// Writes text to stdout. Returns false if nobody reads it any more.
+pub(super) fn print_or_end(text: &str) -> Result<bool, Failure> {
+    write(redact(text).as_bytes())
+}
+
 /// Writes bytes to stdout as they are, even a secret.
 pub(super) fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
+    write(bytes).map(drop)
+}
+
+fn write(bytes: &[u8]) -> Result<bool, Failure> {
     let mut stdout = io::stdout().lock();
     match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
-        _ => Ok(()),
+        result => Ok(result.is_ok()),
     }
 }
 

@@ -22,6 +22,11 @@ pub(crate) enum PolicyCommand {
     ///
     /// Deletes all named objects, or none if one of them does not exist.
     Delete(DeletePolicyArgs),
+    /// Print NetworkPolicies that allow the recorded connections of a namespace, and nothing else
+    ///
+    /// Only connections that were answered count. The command changes nothing.
+    #[command(after_help = "Example:\n  weft policy suggest shop > shop.yaml")]
+    Suggest(super::SuggestArgs),
     /// Explain why a connection between two Pods is allowed or denied
     ///
     /// Asks this node's daemon, which uses the policies and Pods that it knows.
@@ -93,7 +98,7 @@ pub(crate) struct FilesArgs {
     /// Manifests in YAML or JSON, or directories with them; repeatable; - is standard input
     #[arg(short = 'f', long = "file", value_name = "FILE", required = true, num_args = 1..)]
     pub(crate) files: Vec<String>,
-    /// Change nothing; show which connections between the present Pods would be allowed or denied
+    /// Change nothing; show the changes between the present Pods, and the recorded connections that would be denied
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// File with the secret of the mesh, on a node that may not write policies

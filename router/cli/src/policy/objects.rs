@@ -26,7 +26,8 @@ pub(crate) fn apply(client: &Client, args: &FilesArgs) -> Result<(), Failure> {
     if args.dry_run {
         let preview: Preview = call(client.post(path::PREVIEW_OBJECTS, &request, CHANGE_TIMEOUT))?;
         output::eprint_lines(&files::first_of(preview.warnings.clone()));
-        let text = outcomes(&preview.objects, " (dry run)") + &render::preview(&preview);
+        let seen = preview.seen.as_ref().map(render::flows::denied).unwrap_or_default();
+        let text = outcomes(&preview.objects, " (dry run)") + &render::preview(&preview) + &seen;
         return output::print(&text);
     }
     let reply = block_on(change(client, path::OBJECTS, &request, args.secret_file.as_deref()))?;

@@ -5,6 +5,7 @@
 
 mod checks;
 mod enforcement;
+pub(super) mod flows;
 mod matrix;
 mod members;
 mod networks;
