@@ -167,8 +167,9 @@ fn top_follows_nodes_and_pods_of_the_whole_mesh() {
 #[ignore = "needs chromium-headless-shell"]
 fn page_shows_the_mesh_in_a_browser() {
     let lab = Lab::pair("page", &[]);
-    pod(&lab, 1, "a", &[]);
-    pod(&lab, 2, "b", &[]);
+    let [a, b] =
+        [(1, "x/a"), (2, "x/b")].map(|(host, name)| crate::flows::Pod::new(&lab, host, name));
+    let _connections = (a.connect(&b, 5432), b.dial(&a, 22));
     let out = lab.dir().join("ui");
     let _ui = Background::logged(&mut lab.weft_command(1, &["ui"]).expect("the host exists"), &out);
     let address = eventually("the address of the page", PATIENCE, || {
@@ -180,7 +181,8 @@ fn page_shows_the_mesh_in_a_browser() {
     let profile = format!("--user-data-dir={}", lab.dir().join("browser").display());
     let browser =
         ["timeout", "60", "chromium-headless-shell", "--no-sandbox", "--disable-gpu", &profile];
-    let await_page = |expected: &[&str]| {
+    let await_page = |query: &str, expected: &[&str]| {
+        let address = address.replace('#', &format!("{query}#"));
         eventually("the nodes and Pods on the page", 3 * PATIENCE, || {
             let dump = ["--virtual-time-budget=5000", "--dump-dom", &address];
             let page = lab.exec(1, &[&browser[..], &dump].concat()).stdout;
@@ -190,10 +192,15 @@ fn page_shows_the_mesh_in_a_browser() {
             }
         })
     };
-    await_page(&["No problems", "h1, own", "h2, reachable, ok", "x/a", "x/b"]);
+    await_page(
+        "",
+        &["Namespace x", "b, 1 Pod", "arrow answered", "arrow unanswered", "x/a → x/b 5432/tcp"],
+    );
+    await_page("?namespace=<b>x", &["<h2>&lt;b&gt;x</h2>"]);
+    await_page("?view=hosts", &["No problems", "h1, own", "h2, reachable, ok", "x/a", "x/b"]);
     crate::health::drop_forwarded(&lab, 2, "");
     crate::waits::await_text("NOT READY", || lab.weft(1, &["status"]).stdout);
-    await_page(&["h2 is NOT READY", "h2, reachable, NOT READY"]);
+    await_page("?view=hosts", &["h2 is NOT READY", "h2, reachable, NOT READY"]);
 
     let (url, token) = address.split_once("/#").expect("the address has a token");
     let curl = |token: &str, path: &str| {

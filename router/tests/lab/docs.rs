@@ -28,7 +28,8 @@ const README: &str = "README.md";
 const FIRST_STEPS: &str = "docs/first-steps.md";
 
 /// The pages whose machines have Docker, Podman and Ansible.
-const WITH_CONTAINERS: [&str; 6] = [
+const WITH_CONTAINERS: [&str; 7] = [
+    FLOWS,
     MANY_HOSTS,
     COMPOSE,
     "docs/docker.md",
@@ -38,6 +39,7 @@ const WITH_CONTAINERS: [&str; 6] = [
 ];
 
 const COMPOSE: &str = "docs/compose.md";
+const FLOWS: &str = "docs/flows.md";
 const MANY_HOSTS: &str = "docs/howto/set-up-many-hosts.md";
 
 /// The page that needs a program from outside of Debian.
@@ -62,6 +64,7 @@ macro_rules! pages {
 
 pages! {
     compose: "docs/compose.md",
+    flows: "docs/flows.md",
     dns: "docs/dns.md",
     docker: "docs/docker.md" "docs/reference/socket.md",
     install: "docs/install.md",
@@ -135,7 +138,7 @@ fn follow(pages: &[&str]) -> Result<(), String> {
     }
     let before = match page {
         "docs/install.md" => Vec::new(),
-        COMPOSE => all_blocks(README),
+        COMPOSE | FLOWS => all_blocks(README),
         MANY_HOSTS => blocks(README),
         _ if has_containers => blocks(README).into_iter().chain(all_blocks(FIRST_STEPS)).collect(),
         _ => quick_start(),

@@ -24,7 +24,7 @@
 //!   [`dns`].
 //! - Obstacles on the host: [`install`], [`firewall`], [`host`], [`sandbox`], [`damage`], [`reboot`].
 //! - The end of a command, and `weft wait`: [`done`].
-//! - Diagnosis: [`advice`], [`check`], [`diagnosis`], [`ping`].
+//! - Diagnosis: [`advice`], [`check`], [`diagnosis`], [`flows`], [`ping`].
 //! - Other networks: [`networks`], [`routes`], [`outside`], [`trusted_interfaces`].
 //! - NetworkPolicies and port checks: [`objects`], [`kubernetes`], [`cluster`], [`policies`], [`ports`], [`statements`],
 //!   [`netpol`].
@@ -60,6 +60,7 @@ mod expose;
 mod faults;
 mod firewall;
 mod flood;
+mod flows;
 mod garbage;
 mod growth;
 mod harness;

@@ -55,6 +55,9 @@ fn containers(survey: &mut Survey<'_>) {
     survey.read(probe("POST /v1/objects/preview").input(PREVIEW).pin(&[".outcome", ".allowed"]));
     survey.change(probe("weft detach --netns <netns>").when("published"));
     survey.read(probe("GET /v1/attachments/kept"));
+    survey.read(probe("weft flows --namespace shop --json"));
+    survey.read(probe("POST /v1/flows").input(r#"{"since_s": 3600}"#));
+    survey.read(probe("POST /v1/policy/suggest").input(r#"{"namespace": "shop"}"#));
 }
 
 /// Docker stores these replies with its networks, and sends them back to the drivers of later releases.

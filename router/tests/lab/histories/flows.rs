@@ -64,7 +64,7 @@ impl Message {
 }
 
 /// Opens a socket in the namespace of this thread, for the family of an address.
-fn socket(address: SocketAddr, kind: Type) -> Socket {
+pub(super) fn socket(address: SocketAddr, kind: Type) -> Socket {
     let socket =
         Socket::new(Domain::for_address(address), kind.nonblocking(), None).expect("a socket");
     // A closed connection must not keep the namespace of its Pod alive.

@@ -3,6 +3,7 @@
 //! [`hosts`] builds the world, [`steps`] and [`damage`] act in it, and [`traffic`] keeps [`flows`] and [`queries`] going all the time.
 //! [`verdicts`] compares them with the model, [`uplinks`] looks for clear text, and [`services`] stands in for kube-proxy.
 //! [`diagnosis`] asks Weft about some of the flows, and [`filter`] about packets that other software drops.
+//! [`record`] compares `weft flows` with them.
 //! [`bystanders`] compares the [`site`] of one host with a twin without Weft.
 
 mod bystanders;
@@ -13,6 +14,7 @@ mod filter;
 mod flows;
 mod hosts;
 mod queries;
+mod record;
 mod services;
 mod site;
 mod steps;
@@ -46,6 +48,7 @@ fn play(history: &History) -> Result<(), Failure> {
             .pass(&change)
             .and_then(|()| hosts.compare_bystanders(&change))
             .and_then(|()| hosts.compare_diagnoses(&change.after, steps))
+            .and_then(|()| hosts.compare_record(&change.after, steps))
             .and_then(|()| hosts.expect_no_problems(&change.after))
         {
             let detail = format!("{detail}; see {}", hosts.keep_evidence().display());

@@ -101,11 +101,13 @@ fn has_partner(flow: Flow, model: &Model) -> bool {
 #[derive(Default)]
 pub(super) struct Traffic {
     pub(super) underlay: weft_lab::Underlay,
-    machines: BTreeMap<Machine, (Netns, Vec<Server>)>,
+    pub(super) machines: BTreeMap<Machine, (Netns, Vec<Server>)>,
     /// The addresses of all machines, including those that are gone. IPv4 comes first.
     pub(super) addresses: BTreeMap<Machine, Vec<IpAddr>>,
     pub(super) flows: BTreeMap<u32, Watched>,
     last_flow: u32,
+    /// All flows that were ever watched.
+    pub(super) made: BTreeSet<Flow>,
     /// The denied flows that an exemption lets pass in this step. An echo after the repair would open an allowed flow in
     /// the other direction.
     muted: Vec<u32>,
@@ -299,6 +301,7 @@ impl Traffic {
             };
             watched.limit(change.limits(flow), self.tick);
             self.last_flow += 1;
+            self.made.insert(flow);
             watched.old.send(Message::request(self.last_flow, self.tick + 1));
             self.flows.insert(self.last_flow, watched);
         }

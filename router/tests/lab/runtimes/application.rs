@@ -93,7 +93,7 @@ fn application_returns_after_a_reboot_and_a_power_cut_of_each_host() {
 }
 
 #[test]
-fn application_serves_every_request_through_restarts_and_a_rolling_deploy() {
+fn application_serves_every_request_through_default_deny_restarts_and_a_rolling_deploy() {
     let machines = Machines::with_runtimes("newer-docker", &[Nat::None; 2]);
     install(&machines, 2, "");
     let up = |services| {
@@ -116,6 +116,12 @@ fn application_serves_every_request_through_restarts_and_a_rolling_deploy() {
         for it in $old; do docker stop $it; docker rm $it; done"
     );
     serve();
+    let close = "weft policy suggest shop >/root/shop.yaml
+        weft policy apply --dry-run -f /root/shop.yaml | grep 'cuts none'; weft policy apply -f /root/shop.yaml; weft wait";
+    let stranger = "docker run --rm --network shop_back busybox nc -w 1 db 6379";
+    machines.sh(1, close);
+    Promise::Isolation.check(|| machines.refused(2, stranger, "timed out"));
+    machines.until(1, "weft flows --to shop/db --outcome denied | grep suggested-db");
     // With replicas on the proxy's host, Docker has a partial answer of its own.
     let (restart, spread) = ("systemctl restart weft", up("proxy db web"));
     for (host, script) in

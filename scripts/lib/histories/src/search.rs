@@ -39,6 +39,8 @@ pub enum Fault {
     Stale,
     /// `weft trace` or `weft policy explain` disagrees with a flow.
     Diagnosis,
+    /// `weft flows` disagrees with the connections that were made.
+    Record,
     /// A settled, healthy mesh reports a problem.
     Alarm,
     /// A packet that has nothing to do with the mesh meets another fate than without Weft.
