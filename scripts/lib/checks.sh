@@ -3,7 +3,7 @@
 
 # Crates that a pure crate must not depend on: async runtimes, sockets and netlink.
 readonly IMPURE='tokio|mio|async-std|smol|socket2|quinn(-udp)?|rtnetlink|netlink-[a-z-]+|nix|rustix|hyper|weft-netio'
-readonly PURE_CRATES=(weft-{api,crypto,desired,diagnosis,dns,engine,forwarding,gossip,input,layout,policy,rate})
+readonly PURE_CRATES=(weft-{api,crypto,desired,diagnosis,dns,engine,flows,forwarding,gossip,input,layout,policy,rate})
 
 # The Python files that ruff and mypy do not check.
 readonly PYTHON_EXEMPT=$WEFT_REPO/scripts/lib/python-exempt.txt
@@ -115,7 +115,7 @@ run_kubernetes() {
     WEFT_KUBE_PROXY_MODE=nftables "${run[@]}" --three-nodes 'life all' || result=1
     "${run[@]}" '--three-nodes --network none' upgrade || result=1
     "${run[@]}" '--three-nodes --network none' docs || result=1
-    "${run[@]}" --dual-stack check example || result=1
+    "${run[@]}" --dual-stack check flows example || result=1
     "${run[@]}" --nat check || result=1
     "${run[@]}" '--k3s --clouds' check || result=1
     "${run[@]}" '--three-nodes --k3s --network flannel' 'migrate helm' || result=1

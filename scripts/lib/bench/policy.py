@@ -13,6 +13,7 @@ import threading
 import time
 from pathlib import Path
 
+from flows import flood
 from lab import Ends, Failed, Lab, answers, build, cargo, gbps, inside, iperf, percent_busy, run, say, wait_until
 from policies import apply, cluster_policies, policies, typical
 from report import Measure, Report
@@ -27,6 +28,8 @@ TRAFFIC_POLICIES = {"no enforcement": None, "0 policies": 0, "10": 10, "1,000": 
 CLUSTER_POLICIES = 100
 # The turns of each round with them, and the seconds of a turn. The speed of a shared machine changes within a second.
 TURNS, TURN = 40, 0.02
+# The daemon records new connections a little later. In a turn of this length, nine tenths of that work fall into the same turn.
+RECORD_TURN = 0.15
 # linux/netfilter/nfnetlink.h, linux/netfilter/nf_tables.h, linux/netlink.h
 NETLINK_NETFILTER, GROUP_TABLES, SUBSYSTEM_TABLES, NEW_GENERATION = 12, 7, 10, 15
 TIMEOUT = 10
@@ -298,13 +301,13 @@ def exchanges(ends: Ends, seconds: float) -> float:
     return count / took
 
 
-def tiers(folder: Path, rounds: int) -> list[tuple[list[str], list[float]]]:
-    """Measures a mesh without ClusterNetworkPolicies and one with many, in short turns. Returns the rows of the table."""
-    with Lab("tiers", 4) as lab:
+def paired(folder: Path, rounds: int, setups: list[tuple[int, str]], seconds: float) -> list[tuple[list[str], list[float]]]:
+    """Measures two meshes in short turns, each with a number of ClusterNetworkPolicies and a value of `record-flows`. Returns the rows of the table."""
+    with Lab("paired", 4) as lab:
         meshes = []
-        for host, count in [(1, 0), (3, CLUSTER_POLICIES)]:
-            lab("launch", host, "--ipalloc-init", "founder")
-            lab("launch", host + 1, f"h{host}")
+        for host, (count, record) in zip((1, 3), setups):
+            lab("launch", host, "--ipalloc-init", "founder", "--record-flows", record)
+            lab("launch", host + 1, f"h{host}", "--record-flows", record)
             lab("ready", host, host + 1)
             lab.pod(host, "a")
             near, far = (Ends(lab.namespace(host, "a"), lab.namespace(at, name), lab.pod(at, name)) for at, name in [(host, "b"), (host + 1, "c")])
@@ -314,7 +317,7 @@ def tiers(folder: Path, rounds: int) -> list[tuple[list[str], list[float]]]:
         kinds = [
             ("one TCP stream, {}, Gbit/s", lambda ends: gbps(iperf(ends, 1)), ["same node", "two nodes"], 3 * rounds),
             ("round trips of one connection, {}, 1/s", lambda ends: exchanges(ends, TURN), ["same node", "own host"], TURNS * rounds),
-            ("new connections, {}, 1/s", lambda ends: connections(ends, TURN), ["same node", "two nodes", "own host"], TURNS * rounds),
+            ("new connections, {}, 1/s", lambda ends: connections(ends, seconds), ["same node", "two nodes", "own host"], TURNS * rounds),
         ]
         rows = []
         for title, measure, places, turns in kinds:
@@ -348,7 +351,10 @@ def bench(given, folder):
     say("Traffic")
     rows = traffic(folder, rounds, seconds)
     say("ClusterNetworkPolicies")
-    tier_rows = tiers(folder, rounds)
+    tier_rows = paired(folder, rounds, [(0, "on"), (CLUSTER_POLICIES, "on")], TURN)
+    say("The record of flows")
+    record_rows = paired(folder, rounds, [(0, "off"), (0, "on")], RECORD_TURN)
+    flooded = flood(100_000 if given.quick else 1_000_000)
     report = Report("policy", "Performance of policies", "All hosts and their Pods share the processors.", busy, nft=run("nft", "--version").split()[1])
     report.table(
         "Rulesets", ["Pods", "policies"],
@@ -381,6 +387,12 @@ def bench(given, folder):
         tier_rows,
         f"A mesh without and one with {CLUSTER_POLICIES} policies, in {TURNS * rounds} pairs of turns of {TURN} s (streams: {3 * rounds} pairs of 1 s); medians, and "
         "the ratios within the pairs. Every policy selects the Pods, and has a rule for each direction that does not match. A connection that matches a rule can need more look-ups, and is not measured.",
+    )
+    report.table(
+        "The record of flows", [""],
+        [Measure(name, digits=2, better="more") for name in ("off", "on", "ratio", "lower quartile", "upper quartile")],
+        record_rows,
+        f"The same for `record-flows`, with turns of {RECORD_TURN} s for new connections. {flooded}",
     )
     slowest = max(max(durations) for found in changed.values() for durations in found[1:])
     report.note(f"The slowest change took {slowest:.0f} ms. The daemon on this node used {int(memory) / 1024:.1f} MiB of memory.")

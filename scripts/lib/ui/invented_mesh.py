@@ -1,7 +1,9 @@
 #!/usr/bin/env python3
 """Serves the page of `weft ui` with an invented mesh, because no machine here can run hundreds of daemons.
 
-Usage: invented_mesh.py NODES PORT
+Usage: invented_mesh.py COUNT PORT
+
+COUNT is the number of nodes and of services. A real `weft ui` must run at its default port, to arrange them.
 """
 
 import http.server
@@ -10,6 +12,9 @@ import pathlib
 import random
 import sys
 import time
+import urllib.request
+
+from invented_flows import flows
 
 PAGE = pathlib.Path(__file__).parents[3] / "router/cli/src/ui"
 KINDS = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
@@ -64,11 +69,20 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         path = self.path.removeprefix("/v1/")
         if path == self.path:
-            file = PAGE / (path.strip("/") or "index.html")
+            file = PAGE / (path.partition("?")[0].strip("/") or "index.html")
             return self.answer(file.read_bytes(), KINDS[file.suffix])
+        if path == "problems":
+            return self.answer(b"[]", "application/json")
         node, _, rest = path.removeprefix("at/").partition("/")
         data = MESH.get(rest if path.startswith("at/") else path) or traffic(MESH["status/nodes"], node)
         return self.answer(json.dumps(data).encode(), "application/json")
+
+    def do_POST(self) -> None:
+        body = self.rfile.read(int(self.headers["content-length"]))
+        if self.path == "/v1/flows":
+            return self.answer(json.dumps(flows(int(sys.argv[1]))).encode(), "application/json")
+        request = urllib.request.Request("http://127.0.0.1:6784" + self.path, body, {"authorization": self.headers["authorization"]})
+        return self.answer(urllib.request.urlopen(request).read(), "application/json")
 
     def answer(self, body, kind):
         self.send_response(200)

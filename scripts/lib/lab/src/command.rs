@@ -67,6 +67,7 @@ Environment
   WEFT_BIN_DIR               the directory with weft and weft-net
   WEFT_LAB_TAG               the default of --tag
   WEFT_LAB_OWNER             the ID of a process. When it has ended, `reap` removes the lab
+  WEFT_LAB_NAMESPACE         the namespace of the Pods that `pod` creates (default: default)
 ";
 
 /// The result of a subcommand.

@@ -164,7 +164,10 @@ impl Lab {
             let mut call = self.host_command(host, program, &[])?;
             plugin_call(&mut call, verb, &container).env("CNI_PATH", directories.join(":")).env(
                 "CNI_ARGS",
-                format!("IgnoreUnknown=1;K8S_POD_NAMESPACE=default;K8S_POD_NAME={name}"),
+                format!(
+                    "IgnoreUnknown=1;K8S_POD_NAMESPACE={};K8S_POD_NAME={name}",
+                    std::env::var("WEFT_LAB_NAMESPACE").as_deref().unwrap_or("default")
+                ),
             );
             let output = feed(&mut call, config.to_string().as_bytes())?;
             let printed = String::from_utf8_lossy(&output.stdout);
