@@ -17,6 +17,7 @@ sys.dont_write_bytecode = True
 from guards import held_stream, ipvs, latches  # noqa: E402
 from hosts import FLAGS, PATIENCE, PORT, Hosts  # noqa: E402
 from lab import Ends, Failed, gbps, inside, iperf, run, wait_until  # noqa: E402
+from observations import flows, presence  # noqa: E402
 from policies import apply, cluster_policies, policy  # noqa: E402
 from systems import configure_wireguard  # noqa: E402
 
@@ -463,6 +464,8 @@ CHECKS = {
     "With the default limit, `weft status` warns before 40 Pods lack neighbours": many_partners,
     "A full table of neighbours is noticed, and the advice helps": neighbours,
     "A NetworkPolicy denies and allows connections": policies,
+    "`weft flows` counts connections by their outcome": flows,
+    "Rules see whether a node is deserted": presence,
     "A ClusterNetworkPolicy keeps a Pod from its host": tiers,
     "Policies hold through Services of IPVS": ipvs,
     "An isolated Pod is closed without its rules": latches,
