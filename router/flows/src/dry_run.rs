@@ -50,11 +50,16 @@ impl Survey {
             iproduct!(&own, others).find_map(|(own, other)| {
                 let (from, to) = row.key.side.order(Endpoint::Pod(own), other);
                 let connection = Connection::new(from, to, family, traffic_of(row.key.port));
-                let verdict = after.evaluate(&connection);
-                let decisions = [("egress", verdict.egress), ("ingress", verdict.ingress)];
-                let (direction, why) =
-                    decisions.into_iter().find(|(_, decision)| !decision.allowed)?;
-                before.evaluate(&connection).is_allowed().then(|| format!("{direction}: {why}"))
+                let denial = |cluster: &Cluster| {
+                    let verdict = cluster.evaluate(&connection);
+                    let egress =
+                        cluster.dns_denial(own, &row.resolvers()).unwrap_or(verdict.egress);
+                    [("egress", egress), ("ingress", verdict.ingress)]
+                        .into_iter()
+                        .find(|(_, decision)| !decision.allowed)
+                };
+                let (direction, why) = denial(&after)?;
+                denial(&before).is_none().then(|| format!("{direction}: {why}"))
             })
         };
         let passed = self.rows.iter().filter(|row| row.key.outcome != Outcome::Denied);

@@ -22,6 +22,8 @@ pub(crate) fn allows(namespaces: &Namespaces, namespace: &str) -> bool {
 pub struct Places {
     /// The addresses of its own host.
     pub own: BTreeSet<IpAddr>,
+    /// Those of its DNS server.
+    pub resolvers: Vec<IpAddr>,
     /// The nickname of the node with each address.
     pub nodes: BTreeMap<IpAddr, String>,
     /// The announced networks.
@@ -35,6 +37,8 @@ pub(crate) struct Place {
     pub(crate) name: String,
     /// Whether it is the host of the reporting node.
     pub(crate) is_own: bool,
+    /// The addresses of that node's DNS server, if it is one of them.
+    pub(crate) resolvers: [Option<IpAddr>; 2],
 }
 
 impl Places {
@@ -49,7 +53,13 @@ impl Places {
             (None, Some(network)) => (EndKind::Network, network.to_string()),
             (None, None) => (EndKind::Address, addresses_text(block)),
         };
-        Place { kind, name, is_own: node.is_some() && self.own.contains(&block.addr()) }
+        let resolvers = [0, 1].map(|index| {
+            self.resolvers
+                .get(index)
+                .copied()
+                .filter(|_| node.is_some() && self.resolvers.contains(&block.addr()))
+        });
+        Place { kind, name, resolvers, is_own: node.is_some() && self.own.contains(&block.addr()) }
     }
 }
 

@@ -9,7 +9,7 @@ use weft_api::flows::{EndKind, Outcome, Port, Suggestion, addresses_text};
 use weft_input::{NamespaceName, for_terminal};
 use weft_policy::{Protocol, Traffic};
 
-use crate::key::traffic_of;
+use crate::key::{port_of, traffic_of};
 use crate::report::allows;
 use crate::selection::{Variants, scalar, select, yaml};
 use crate::survey::{Peer, Row, sum};
@@ -26,6 +26,8 @@ enum Target<'a> {
     Workload(Title<'a>),
     /// A block, with the name of its node if it has one.
     Addresses(IpNet, Option<&'a str>),
+    /// The DNS server of whichever node the Pod runs on.
+    Resolver,
 }
 
 /// The ports of each peer in one direction.
@@ -71,6 +73,12 @@ impl Survey {
             for (subject, side, target) in
                 draft.needs(row).into_iter().filter(|(subject, ..)| subject.0 == namespace)
             {
+                // For the server, this rule also decides about TCP.
+                let port = if target == Target::Resolver {
+                    port_of(Protocol::Udp, 53)
+                } else {
+                    row.key.port
+                };
                 rules
                     .entry(subject)
                     .or_default()
@@ -78,7 +86,7 @@ impl Survey {
                     .or_default()
                     .entry(target)
                     .or_default()
-                    .insert(row.key.port);
+                    .insert(port);
             }
         }
         let flows = sum(rows.map(|row| (row, None)));
@@ -96,10 +104,7 @@ impl Survey {
         for title in
             self.running().keys().filter(|title| title.0 == namespace && !rules.contains_key(title))
         {
-            draft.note(
-                "closed to all but their own node, because no other answered connection was seen",
-                title.1,
-            );
+            draft.note("closed, because none of their connections needs a rule", title.1);
         }
         let (mut names, mut policies) = (BTreeSet::from([DEFAULT_DENY.to_owned()]), Vec::new());
         for (subject, sides) in &rules {
@@ -168,7 +173,8 @@ impl<'a> Draft<'a> {
         let (own, side) = (row.own.title(), row.key.side);
         let is_inside = |block| self.ranges.iter().any(|range| range.contains(block));
         let obstacle = match &row.peer {
-            // The own node needs no rule. But a Pod that calls its host's outside address still does so after a move.
+            _ if !row.resolvers().is_empty() => return vec![(own, side, Target::Resolver)],
+            // Otherwise, the own node needs no rule. But a Pod that calls its host's outside address still does so after a move.
             Peer::Addresses(block, place)
                 if place.is_own && (side == Side::Ingress || is_inside(block)) =>
             {
@@ -275,6 +281,15 @@ impl<'a> Draft<'a> {
                     "namespaceSelector: {name}\n      podSelector: {}",
                     self.selector(title)?
                 ));
+            }
+            Target::Resolver => {
+                let block = |range: &IpNet| {
+                    format!(
+                        "ipBlock: {{cidr: \"{}\"}}    # Weft's DNS server, on any node",
+                        range.trunc()
+                    )
+                };
+                return Some(self.ranges.iter().map(block).join("\n    - "));
             }
             Target::Addresses(block, node) => (block, node),
         };

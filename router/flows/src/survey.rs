@@ -1,6 +1,7 @@
 //! The reports of all nodes, joined.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
@@ -46,6 +47,16 @@ pub(crate) struct Row {
 }
 
 impl Row {
+    /// Returns the addresses of the own node's DNS server if the row has queries to it, and else none.
+    pub(crate) fn resolvers(&self) -> Vec<IpAddr> {
+        match (&self.peer, self.key.side, self.key.port.port) {
+            (Peer::Addresses(_, place), Side::Egress, Some(53)) => {
+                place.resolvers.into_iter().flatten().collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
     /// Returns the source and the destination.
     pub(crate) fn ends(&self) -> (End, End) {
         let named = |Workload { namespace, name, .. }: &Workload| End {

@@ -124,6 +124,28 @@ impl Cluster {
         }
     }
 
+    /// Returns the decision by which Weft's DNS server with these addresses refuses a Pod of its node, if it does.
+    ///
+    /// NetworkPolicy never keeps a Pod from its own node, so the server itself decides, as if it were elsewhere.
+    pub fn dns_denial(&self, pod: &Pod, servers: &[IpAddr]) -> Option<Decision> {
+        // Only policies count, because an internal network has names too.
+        let (namespaces, policies, tiers) =
+            (self.namespaces.clone(), self.policies.clone(), self.tiers.clone());
+        let policies = Self { namespaces, policies, tiers, ..Self::default() };
+        let query = |server: IpAddr| {
+            Connection::new(
+                Endpoint::Pod(pod),
+                Endpoint::Address(server),
+                Family::of(server),
+                Traffic::Port(Protocol::Udp, 53),
+            )
+        };
+        servers
+            .iter()
+            .map(|server| policies.decide(Direction::Egress, &query(*server)))
+            .find(|decision| !decision.allowed)
+    }
+
     pub(crate) fn decide(&self, direction: Direction, connection: &Connection<'_>) -> Decision {
         let (subject, other) = match direction {
             Direction::Ingress => (connection.destination, connection.source),

@@ -24,9 +24,12 @@ impl Flows {
         // The text of the error would advise a reset.
         let saved = read_json(&dir, FLOWS)
             .inspect_err(|_| warn!("cannot read the record of flows, so a new one begins"));
-        let started = Recorder::start(saved.ok().flatten(), &config.ipalloc_range, move |saved| {
-            save(&dir, &saved)
-        });
+        let started = Recorder::start(
+            saved.ok().flatten(),
+            &config.ipalloc_range,
+            config.served_domain().is_some(),
+            move |saved| save(&dir, &saved),
+        );
         Self(started.map_err(|error| format!("cannot follow connection tracking: {error}")))
     }
 

@@ -150,12 +150,23 @@ fn names_follow_pods_nodes_and_operators() {
 
     // A Pod that may not send anything needs one rule to resolve names.
     let closed = ["--namespace", "x", "--write-resolv-conf", &resolv_conf(&lab, 2, "closed")];
-    lab.attach(2, "closed", &closed);
+    lab.attach(2, "closed", &[&closed[..], &["--pod", "closed", "--label", "app=closed"]].concat());
     let (closed, name) = ((2, "closed"), "db-0.shop.pod.weft.internal.");
     await_addresses(&lab, closed, name, &own);
-    apply(&lab, &policy("closed", "{podSelector: {}, policyTypes: [Ingress, Egress]}"), 1);
+    let deny = policy("closed", "{podSelector: {}, policyTypes: [Ingress, Egress]}");
+    let preview = lab.weft_ok(1, &["policy", "apply", "--dry-run", "-f", "-"], &deny);
+    assert!(preview.contains("53/udp"), "{preview}");
+    apply(&lab, &deny, 1);
     let refused = || lab.counter(2, "weft_dns_queries_total{result=\"refused\"}");
     assert_dropped("a query", refused, || !resolve(&lab, 2, "closed", name).is_empty());
+    let denied = crate::flows::read(&lab, 1, "--outcome denied --port 53").unwrap().flows;
+    let server = denied[0].to.addresses.unwrap().addr().to_string();
+    let explained = lab.weft_ok(1, &["policy", "explain", "x/closed", &server, "53/udp"], "");
+    assert!(explained.starts_with("denied"), "{explained}");
+    let suggested = lab.weft_ok(1, &["policy", "suggest", "x"], "");
+    apply(&lab, &suggested, 3);
+    await_addresses(&lab, closed, name, &own);
+    lab.weft_ok(1, &["policy", "delete", "-f", "-"], &suggested);
     let rule =
         "{podSelector: {}, policyTypes: [Egress], egress: [{ports: [{port: 53, protocol: UDP}]}]}";
     apply(&lab, &policy("dns", rule), 2);

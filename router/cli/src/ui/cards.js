@@ -41,16 +41,24 @@ export async function arrange({ cards, pairs }) {
   if (!cards.length) return;
   const layout = key === arranged.key ? arranged.layout : await ask("layout", parts);
   arranged = { key, layout };
-  layout.cards.forEach(([x, y], at) => Object.assign(cards[at], { x: x - cards[at].width / 2, y: y - cards[at].height / 2 }));
-  pairs.forEach((pair, at) => { pair.points = layout.arrows[at].slice(1, -1); });
+  // A tall map is stretched, which makes its arrows less steep.
+  const [wide, tall] = [0, 1].map((axis) => Math.max(...layout.cards.map((centre) => centre[axis])) + 100);
+  const stretch = Math.min(Math.max(tall / wide * map.clientWidth / map.clientHeight * 0.95, 1), 2);
+  layout.cards.forEach(([x, y], at) => Object.assign(cards[at], { x: x * stretch - cards[at].width / 2, y: y - cards[at].height / 2 }));
+  // An arrow passes each column of cards on the level.
+  const byColumn = Map.groupBy(cards, (card) => Math.round(layout.cards[card.index][0]));
+  pairs.forEach((pair, at) => {
+    pair.passes = layout.arrows[at].slice(1, -1).filter(([x]) => byColumn.has(Math.round(x))).flatMap(([x, y]) => {
+      const reach = Math.sign(pair.to.x - pair.from.x) * Math.max(...byColumn.get(Math.round(x)).map((card) => card.width)) / 2;
+      return [[x * stretch - reach, y], [x * stretch + reach, y]];
+    });
+  });
 }
 
-function arrow({ from, to, points }, [row, flows], classes) {
+function arrow({ from, to, passes }, [row, flows], classes) {
   const way = to.x > from.x ? 1 : -1;
   const start = [from.x + (way > 0 ? from.width : 0), from.y + HEAD / 2];
   const [x, y] = [to.x + (way > 0 ? 0 : to.width), to.y + (row < 0 ? HEAD / 2 : HEAD + (row + 0.5) * ROW)];
-  // Every second point lies in a column of cards, which the arrow passes on the level.
-  const passes = points.filter((_, at) => at % 2).flatMap(([across, down]) => [[across - 70 * way, down], [across + 70 * way, down]]);
   const all = [start, ...passes, [x - 8 * way, y]];
   const curves = all.slice(1).map(([across, down], at) => {
     const middle = (all[at][0] + across) / 2;

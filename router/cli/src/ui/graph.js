@@ -69,7 +69,7 @@ export function graphOf(allFlows, workloads, focus) {
     const shown = keep(ports, PORTS, used, -1).sort(([a], [b]) => a.localeCompare(b, "en", { numeric: true }));
     const rest = ports.filter((port) => !shown.includes(port)).flatMap(([, some]) => some);
     card.ports = [...shown, ...rest.length ? [[OTHER_PORTS, rest]] : []].map(([name, some]) => ({ name, flows: some }));
-    card.detail ??= count(card.members.size, "service");
+    card.detail ??= card.members.size > 1 ? count(card.members.size, "service") : [...card.members.keys()][0].slice(0, 18);
     card.index = index;
   });
   const drawn = links.filter(({ from, to }) => from !== to && from.ports && to.ports);

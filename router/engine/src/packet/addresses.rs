@@ -17,6 +17,8 @@ use crate::policy::hosts::HostAddresses;
 pub(super) struct Addresses {
     /// This node.
     pub(super) own: String,
+    /// Whether it has a DNS server.
+    pub(super) serves_dns: bool,
     /// The hosts. Their outside addresses are those of their interfaces.
     pub(super) hosts: Vec<HostAddresses>,
     /// The announced prefixes, the best gateway first, each with the Pod that has it as further addresses.
@@ -30,11 +32,12 @@ pub(super) struct Addresses {
 impl Engine {
     /// Returns the names of hosts and networks, for the record of flows.
     pub fn places(&self) -> Places {
-        let Addresses { own, hosts, prefixes, aliases, .. } = self.addresses();
+        let Addresses { own, hosts, prefixes, aliases, serves_dns, .. } = self.addresses();
         let networks = prefixes.iter().map(|(prefix, _)| *prefix).chain(
             aliases.iter().filter(|(gateway, _)| *gateway == own).map(|(_, route)| route.network),
         );
-        let mut places = Places { networks: networks.collect(), ..Places::default() };
+        let resolvers = if serves_dns { self.gateways() } else { Vec::new() };
+        let mut places = Places { networks: networks.collect(), resolvers, ..Places::default() };
         for HostAddresses { node, outside, inside } in hosts.iter().chain(self.policy.hosts()) {
             let nickname =
                 node.parse().ok().and_then(|name| self.mesh.node.nickname(name)).unwrap_or(node);
@@ -50,7 +53,11 @@ impl Engine {
 
     pub(super) fn addresses(&self) -> Addresses {
         let (node, us) = (&self.mesh.node, self.name());
-        let mut all = Addresses { own: us.to_string(), ..Addresses::default() };
+        let mut all = Addresses {
+            own: us.to_string(),
+            serves_dns: self.settings.dns_domain.is_some(),
+            ..Addresses::default()
+        };
         let bridge = link_local(self.settings.bridge_mac.octets()).into();
         let outside = self.mesh.network().addresses.iter().copied().chain([bridge]).collect();
         all.hosts.push(HostAddresses { node: us.to_string(), outside, inside: self.gateways() });
@@ -95,6 +102,15 @@ impl Addresses {
     /// Returns whether an address is one of the host on which a Pod runs.
     pub(super) fn is_host_of(&self, pod: &Pod, address: IpAddr) -> bool {
         self.hosts.iter().any(|host| pod.node.as_ref() == Some(&host.node) && host.has(address))
+    }
+
+    /// Returns all addresses of the DNS server of a Pod's node, if this address leads there.
+    pub(super) fn resolvers_at(&self, pod: &Pod, address: IpAddr) -> Option<&[IpAddr]> {
+        let host = self
+            .hosts
+            .iter()
+            .find(|host| self.serves_dns && pod.node.as_ref() == Some(&host.node))?;
+        (host.inside.contains(&address) || address == weft_layout::RESOLVER).then_some(&host.inside)
     }
 
     /// Returns the address of the Pod that has a further address.

@@ -87,6 +87,12 @@ impl<'a> Explainer<'a> {
         }
         let (egress, ingress) =
             (self.cluster.evaluate(&leaving).egress, self.cluster.evaluate(&arriving).ingress);
+        let asks_for_name = egress.allowed && matches!(asked_port, PortSpec::Number(53, _));
+        let asking = sender.as_ref().zip(address).filter(|_| asks_for_name);
+        let refusal = asking.and_then(|(pod, to)| {
+            self.cluster.dns_denial(pod, self.addresses.resolvers_at(pod, to)?)
+        });
+        let egress = refusal.unwrap_or(egress);
         let host = address.and_then(|it| self.addresses.host_at(it)).map(|host| &host.node);
         let mut explanation = Explanation {
             verdict: match egress.allowed && ingress.allowed {

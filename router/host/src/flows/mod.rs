@@ -39,6 +39,7 @@ pub struct Recorder {
     tracker: Mutex<Tracker>,
     events: Netfilter,
     ranges: Arc<[IpNet]>,
+    serves_dns: bool,
     /// The socket for listings, and the earliest time of the next one.
     listing: Mutex<(Netfilter, Instant)>,
 }
@@ -61,6 +62,7 @@ impl Recorder {
     pub fn start(
         saved: Option<Saved>,
         ranges: &[IpNet],
+        serves_dns: bool,
         save: impl Fn(Saved) + Send + 'static,
     ) -> io::Result<(Arc<Self>, Recording)> {
         let (record, now) = Record::open(saved, unix_time());
@@ -68,6 +70,7 @@ impl Recorder {
             tracker: Tracker::new(record, now).into(),
             events: events::subscribe()?,
             ranges: ranges.into(),
+            serves_dns,
             listing: (Netfilter::default(), Instant::now()).into(),
         });
         let shared = recorder.clone();
@@ -131,7 +134,7 @@ impl Recorder {
     pub(crate) fn set_state(&self, state: Arc<PolicyState>) {
         let mut tracker = self.tracker();
         tracker.round(&self.events, true);
-        tracker.names = Some(Names::new(state, self.ranges.clone()));
+        tracker.names = Some(Names::new(state, self.ranges.clone(), self.serves_dns));
     }
 
     /// Notes a connection that connection tracking does not show: a denied one with its rule, or a relayed one.

@@ -31,6 +31,7 @@ type Index = HashMap<IpAddr, (Arc<Pod>, OnceLock<Arc<Workload>>)>;
 pub(super) struct Names {
     state: Arc<PolicyState>,
     ranges: Arc<[IpNet]>,
+    serves_dns: bool,
     own: OnceLock<Index>,
     others: OnceLock<Index>,
     /// The further addresses of this node's Pods, each with an address of the Pod itself.
@@ -53,8 +54,8 @@ fn look_up<'a>(
 }
 
 impl Names {
-    pub(super) fn new(state: Arc<PolicyState>, ranges: Arc<[IpNet]>) -> Self {
-        Self { state, ranges, ..Self::default() }
+    pub(super) fn new(state: Arc<PolicyState>, ranges: Arc<[IpNet]>, serves_dns: bool) -> Self {
+        Self { state, ranges, serves_dns, ..Self::default() }
     }
 
     /// Returns a connection as each of its ends on this node sees it.
@@ -69,6 +70,15 @@ impl Names {
                 is_ipv6: own.is_ipv6(),
             })
         })
+    }
+
+    /// Returns the rule by which this host's DNS server refuses a query. To connection tracking, that refusal is a reply.
+    pub(super) fn dns_denial(&self, ends: &Ends) -> Option<String> {
+        let is_query =
+            self.serves_dns && ends.port.port == Some(53) && self.is_host(ends.destination);
+        let (pod, _) = self.own.get().filter(|_| is_query)?.get(&ends.source)?;
+        let why = self.state.cluster.dns_denial(pod, &self.state.gateway.addresses)?;
+        Some(format!("refused by Weft's DNS server: {why}"))
     }
 
     pub(super) fn lacks_pods(&self) -> bool {

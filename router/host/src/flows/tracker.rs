@@ -222,6 +222,14 @@ impl Tracker {
     /// Records a connection, or lets it wait.
     fn follow(&mut self, mut connection: Connection) {
         let (source, now) = (connection.ends.source, connection.began);
+        if let Some(rule) = self.names.as_ref().and_then(|names| names.dns_denial(&connection.ends))
+        {
+            // A listed query may be older than the policy.
+            if !connection.is_new {
+                return;
+            }
+            connection.fate = Fate::Known(Outcome::Denied, Some(rule));
+        }
         if self.settle(&mut connection, now) {
             return;
         }

@@ -44,7 +44,7 @@ use weft_dns::{Domain, Named, Names, ResolvConf};
 use weft_engine::{Directory, Engine, Presence, distant_names, pod_names};
 use weft_gossip::Time;
 use weft_netio::opener::Opener;
-use weft_policy::{Cluster, Connection, Delta, Endpoint, Family, Pod, PodGroup, Protocol, Traffic};
+use weft_policy::{Delta, Pod, PodGroup};
 
 use sandboxes::Sandboxes;
 
@@ -196,26 +196,11 @@ impl Dns {
         async move { drop(applied.wait_for(|it| *it == *wanted.borrow()).await) }
     }
 
-    /// Finds out which Pods may not ask. NetworkPolicy never keeps a Pod from its own node, so the server
-    /// itself decides, as if it were elsewhere. Only the Pods that are `gone`, and those that `is_changed` names, are looked at.
+    /// Finds out which Pods may not ask. Only the Pods that are `gone`, and those that `is_changed` names, are looked at.
     fn apply_policies(&self, gone: &[Arc<Pod>], is_changed: impl Fn((usize, &Pod)) -> bool) {
         let servers = self.addresses.borrow().clone();
         let cluster = &self.state.cluster;
-        // Only policies count, because an internal network has names too.
-        let policies = Cluster {
-            namespaces: cluster.namespaces.clone(),
-            policies: cluster.policies.clone(),
-            tiers: cluster.tiers.clone(),
-            ..Cluster::default()
-        };
-        let is_denied = |pod: &Pod| {
-            servers.iter().any(|server| {
-                let family = Family::of(*server);
-                let (pod, server) = (Endpoint::Pod(pod), Endpoint::Address(*server));
-                let dns = Traffic::Port(Protocol::Udp, PORT);
-                !policies.evaluate(&Connection::new(pod, server, family, dns)).egress.allowed
-            })
-        };
+        let is_denied = |pod: &Pod| cluster.dns_denial(pod, &servers).is_some();
         let changed = cluster
             .pods
             .iter()
