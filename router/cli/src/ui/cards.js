@@ -1,7 +1,7 @@
 // Draws the cards and arrows of the map of services, and lets the user move and zoom it.
 
 import { ask, svg } from "./elements.js";
-import { nameOf, portOf, worst } from "./graph.js";
+import { OTHER_PORTS, nameOf, portOf, worst } from "./graph.js";
 
 // The heights of a card's head and of a port, the size of a service's square, and the margin of a namespace.
 const [HEAD, ROW, SQUARE, MARGIN] = [50, 25, 14, 14];
@@ -29,12 +29,19 @@ export async function arrange({ cards, pairs }) {
     card.height = HEAD + card.ports.length * ROW + (lines && lines * SQUARE + 6);
   }
   const groups = [...new Set(cards.map((card) => card.group))];
-  const arrows = pairs.map(({ from, to }) => [from.index, to.index]);
+  const arrows = pairs.map(({ from, to }) => [from.index, to.index, 1]);
+  // Many clients of one server, or servers of one client, are spread over several columns.
+  for (const [outer, inner] of [[0, 1], [1, 0]]) {
+    const passed = new Set(arrows.map((ends) => ends[inner]));
+    for (const fan of Map.groupBy(arrows.filter((ends) => !passed.has(ends[outer])), (ends) => ends[inner]).values()) {
+      if (fan.length > 6) fan.forEach((ends, at) => { ends[2] = 1 + at % Math.ceil(Math.sqrt(fan.length / 2)); });
+    }
+  }
   // Cards without arrows would form one long column, so unseen arrows put them in rows.
-  const joined = new Set(arrows.flat());
+  const joined = new Set(arrows.flatMap((ends) => ends.slice(0, 2)));
   for (const idle of Map.groupBy(cards.filter((card) => !joined.has(card.index)), (card) => card.group).values()) {
     const length = Math.ceil(Math.sqrt(idle.length));
-    idle.forEach((card, at) => at % length && arrows.push([idle[at - 1].index, card.index]));
+    idle.forEach((card, at) => at % length && arrows.push([idle[at - 1].index, card.index, 1]));
   }
   const parts = { cards: cards.map(({ width, height, group }) => [width, height, group ? groups.indexOf(group) : null]), arrows };
   const key = JSON.stringify(parts);
@@ -76,7 +83,7 @@ const button = (label, act) =>
 function cardShape(card, classes, select) {
   const { x, y, width, height } = card;
   const port = ({ name, flows }, row) => {
-    const outcome = flows.some((flow) => flow.outcome === "answered") ? "answered" : worst(flows);
+    const outcome = name !== OTHER_PORTS && flows.some((flow) => flow.outcome === "answered") ? "answered" : worst(flows);
     return svg("g", { class: `port ${outcome}`, transform: `translate(0,${HEAD + row * ROW})` },
       svg("line", { x2: width }), svg("circle", { cx: 14, cy: ROW / 2, r: 3.5 }), svg("text", { x: 25, y: 17 }, name),
       svg("text", { class: "mark", x: width - 8, y: 17 }, MARKS[outcome]));

@@ -6,7 +6,7 @@ const MANY = 30;
 const FEW = 3;
 // The most ports on a card, and the most cards and pairs of them on a map.
 const [PORTS, CARDS, PAIRS] = [5, 250, 600];
-const OTHER_PORTS = "other ports";
+export const OTHER_PORTS = "other ports";
 const PLURALS = { node: "Nodes", network: "Networks", address: "Outside" };
 
 export const SEVERITY = { answered: 0, unanswered: 1, denied: 2 };
