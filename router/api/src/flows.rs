@@ -1,6 +1,8 @@
 //! The recorded connections of Pods.
 
+use std::collections::BTreeSet;
 use std::fmt;
+use std::net::IpAddr;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -33,6 +35,10 @@ pub struct RunningWorkload {
     pub name: String,
     /// The number of its Pods.
     pub pods: usize,
+    /// Their names.
+    pub names: BTreeSet<String>,
+    /// Their addresses.
+    pub addresses: Vec<IpAddr>,
 }
 
 /// The extent of a record.

@@ -110,7 +110,7 @@ pub(super) enum Command {
     /// Show who talks to whom in the whole mesh
     ///
     /// Asks all nodes for the connections of their Pods during the last day. An END is the name of a workload, Compose
-    /// service or node, NAMESPACE/NAME, an address, or a prefix.
+    /// service, Pod, namespace or node, NAMESPACE/NAME, an address, or a prefix.
     #[command(
         after_help = "Examples:\n  weft flows --namespace shop --since 10m\n  weft flows --to shop/db --outcome denied --follow"
     )]

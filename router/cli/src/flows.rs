@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use weft_api::flows::{End, Flow, FlowList, FlowsQuery, SuggestQuery, Suggestion};
+use weft_api::flows::{End, Flow, FlowList, FlowsQuery, RunningWorkload, SuggestQuery, Suggestion};
 use weft_api::path;
 use weft_client::{CHANGE_TIMEOUT, Client, ClientError};
 
@@ -55,7 +55,7 @@ async fn follow(client: &Client, args: &FlowsArgs, first: FlowList) -> Result<()
             }
         }
         tokio::time::sleep(INTERVAL).await;
-        news = read(client, args, None).await?;
+        news = read(&client.clone().patient(), args, None).await?;
         let mut present = counts(&news);
         news.flows.retain_mut(|flow| {
             flow.connections =
@@ -85,9 +85,14 @@ async fn read(
     let is_inside = |namespace: Option<&str>| {
         args.namespace.as_deref().is_none_or(|wanted| namespace == Some(wanted))
     };
-    let fits =
-        |filter: &Option<String>, end| filter.as_ref().is_none_or(|text| is_meant(text, end));
-    list.workloads.retain(|workload| is_inside(Some(&workload.namespace)));
+    let running = BTreeMap::from_iter(
+        list.workloads.iter().map(|one| ((Some(&one.namespace), &one.name), one)),
+    );
+    let fits = |filter: &Option<String>, end: &End| {
+        filter.as_ref().is_none_or(|text| {
+            is_meant(text, end, running.get(&(end.namespace.as_ref(), &end.name)).copied())
+        })
+    };
     let flows = list.flows.iter().filter(|Flow { from, to, port, outcome, .. }| {
         let port = port.to_string();
         fits(&args.from, from)
@@ -100,16 +105,34 @@ async fn read(
                 .is_none_or(|wanted| port == *wanted || port.split('/').any(|part| part == wanted))
             && (args.outcome.is_empty() || args.outcome.contains(&outcome.to_string()))
     });
-    Ok(FlowList { flows: flows.cloned().collect(), ..list })
+    let flows = Vec::from_iter(flows.cloned());
+    if flows.is_empty() && !list.flows.is_empty() && !args.follow {
+        output::eprint_lines(&format!("none of the {} flows passes the filters", list.flows.len()));
+    }
+    list.workloads.retain(|workload| is_inside(Some(&workload.namespace)));
+    Ok(FlowList { flows, ..list })
 }
 
-fn is_meant(text: &str, end: &End) -> bool {
-    match text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from)) {
-        Ok(wanted) => {
-            end.addresses.is_some_and(|block| wanted.contains(&block) || block.contains(&wanted))
-        }
-        Err(_) => text.eq_ignore_ascii_case(&end.name) || text == end.to_string(),
+/// Returns whether a filter names an end, its namespace, or one of its present Pods.
+fn is_meant(text: &str, end: &End, running: Option<&RunningWorkload>) -> bool {
+    if let Ok(wanted) = text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from)) {
+        let mut all = running
+            .iter()
+            .flat_map(|pods| &pods.addresses)
+            .map(|address| IpNet::from(*address))
+            .chain(end.addresses);
+        return all.any(|block| {
+            wanted.contains(&block) || block.prefix_len() > 0 && block.contains(&wanted)
+        });
     }
+    let namespace = end.namespace.as_deref();
+    let name = text
+        .split_once('/')
+        .filter(|(first, _)| Some(*first) == namespace)
+        .map_or(text, |(_, name)| name);
+    name.eq_ignore_ascii_case(&end.name)
+        || namespace == Some(text)
+        || running.is_some_and(|pods| pods.names.contains(name))
 }
 
 /// Runs `weft policy suggest`.

@@ -10,7 +10,8 @@ use weft_api::flows::{FlowList, Outcome};
 use weft_policy::{Cluster, Connection, Endpoint, Family, Pod};
 
 use crate::key::traffic_of;
-use crate::survey::{Peer, Row, sum};
+use crate::lines::{Line, sum};
+use crate::row::{Peer, Row};
 use crate::workload::Title;
 use crate::{Survey, Workload, blocks};
 
@@ -63,7 +64,7 @@ impl Survey {
             })
         };
         let passed = self.rows.iter().filter(|row| row.key.outcome != Outcome::Denied);
-        let flows = sum(passed.filter_map(|row| Some((row, Some(denial(row)?)))));
+        let flows = sum(passed.filter_map(|row| Some(Line::new(row, Some(denial(row)?)))));
         FlowList { flows, workloads: Vec::new(), coverage: self.coverage() }
     }
 

@@ -49,6 +49,8 @@ pub struct Sighting {
     pub other: Party,
     /// The port at the destination.
     pub port: Port,
+    /// The port that the client has asked for, if this node has translated that to its Pod.
+    pub host_port: Option<u16>,
     /// Whether it uses IPv6.
     pub is_ipv6: bool,
 }
@@ -95,6 +97,8 @@ pub(crate) struct Key {
     pub(crate) own: u64,
     pub(crate) other: Other,
     pub(crate) port: Port,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) host_port: Option<u16>,
     pub(crate) is_ipv6: bool,
     pub(crate) outcome: Outcome,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -6,15 +6,17 @@
 //! |---|---|
 //! | `key`, `workload`, `blocks` | the properties by which connections are summed: names of Pods, blocks of addresses |
 //! | `record`, `tally`, `report` | the bounded record of one node; its counts over time; its answer |
-//! | `survey` | the flows of the mesh, each once |
+//! | `survey`, `row`, `lines` | the flows of the mesh, each once |
 //! | `dry_run` | the flows that other policies would deny |
 //! | `suggest`, `selection` | the policies that allow them; their selectors |
 
 mod blocks;
 mod dry_run;
 mod key;
+mod lines;
 mod record;
 mod report;
+mod row;
 mod selection;
 mod suggest;
 mod survey;

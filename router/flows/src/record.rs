@@ -23,8 +23,8 @@ const ADDRESSES: usize = 16;
 /// The maximum length of the text about a rule, in bytes.
 const MAX_RULE: usize = 160;
 
-/// The longest pause that loses only counts. The kernel tracks most flows for at least this time.
-const SHORT_PAUSE: Time = 30;
+/// The longest pause that loses only counts. The kernel tracks a connection for this time even after a reset.
+const SHORT_PAUSE: Time = 10;
 
 /// A reason why the record lacks something.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -180,23 +180,24 @@ impl Record {
         }
     }
 
-    /// Returns whether such a connection has been answered.
-    pub fn knows(&self, seen: &Sighting) -> bool {
-        let share = (seen.account().0, true);
+    /// Returns whether there is a row for such a connection, without a rule.
+    pub fn knows(&self, seen: &Sighting, outcome: Outcome) -> bool {
+        let share = (seen.account().0, outcome == Outcome::Answered);
         self.shares
             .get(&share)
-            .is_some_and(|rows| rows.contains_key(&self.key(share, seen, Outcome::Answered, None)))
+            .is_some_and(|rows| rows.contains_key(&self.key(share, seen, outcome, None)))
     }
 
     /// Returns the key of the row to which a connection belongs.
     fn key(&self, share: Share, seen: &Sighting, outcome: Outcome, rule: Option<&str>) -> Key {
-        let &Sighting { side, port, is_ipv6, .. } = seen;
+        let &Sighting { side, port, host_port, is_ipv6, .. } = seen;
         let rule = rule.and_then(|text| text.get(..text.floor_char_boundary(MAX_RULE)));
         let with = |other| Key {
             side,
             own: seen.own.id,
             other,
             port,
+            host_port,
             is_ipv6,
             outcome,
             rule: rule.map(str::to_owned),

@@ -128,7 +128,8 @@ impl Record {
 fn describe(why: Omission, count: u64, whose: &str) -> String {
     let full = "because there are too many different ones";
     match why {
-        Omission::Pause => format!("has no record of {} min before a restart", count.div_ceil(60)),
+        Omission::Pause if count < 120 => format!("has no record of {count} s before a restart"),
+Omission::Pause => format!("has no record of {} min before a restart", count.div_ceil(60)),
         Omission::Unreported => "may lack short connections, because they came too fast, or net.netfilter.nf_conntrack_events is 0".to_owned(),
         Omission::Answered => format!("left out up to {count} answered connections{whose}, {full}"),
         Omission::Failed => format!("left out up to {count} unanswered or denied connections{whose}, {full}"),

@@ -10,9 +10,10 @@ use weft_input::{NamespaceName, for_terminal};
 use weft_policy::{Protocol, Traffic};
 
 use crate::key::{port_of, traffic_of};
+use crate::lines::{Line, sum};
 use crate::report::allows;
+use crate::row::{Peer, Row};
 use crate::selection::{Variants, scalar, select, yaml};
-use crate::survey::{Peer, Row, sum};
 use crate::workload::Title;
 use crate::{Side, Survey, Workload, blocks};
 
@@ -89,7 +90,7 @@ impl Survey {
                     .insert(port);
             }
         }
-        let flows = sum(rows.map(|row| (row, None)));
+        let flows = sum(rows.map(|row| Line::new(row, None)));
         for same in flows.chunk_by(|a, b| (&a.from, &a.to, a.port) == (&b.from, &b.to, b.port)) {
             if let [flow] = same
                 && flow.outcome == Outcome::Unanswered
@@ -139,7 +140,8 @@ impl Survey {
         let known = BTreeSet::from_iter(self.cluster.all_pods().map(|pod| &*pod.namespace));
         let gaps = self.coverage().gaps.iter().map(|gap| format!(" ({gap})")).join("");
         let cause = Diagnosis::new(format!(
-            "no answered connection of the namespace {namespace} was recorded{gaps}"
+            "no answered connection of the namespace {namespace} was recorded in the last {} s{gaps}",
+            self.coverage().covers_s
         ));
         match known.is_empty() || known.contains(namespace) {
             true => cause.advise("use the application first"),

@@ -1,19 +1,20 @@
 //! The reports of all nodes, joined.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
 use weft_api::diagnosis::few;
-use weft_api::flows::{Coverage, End, EndKind, Flow, FlowList, Outcome, RunningWorkload};
+use weft_api::flows::{Coverage, EndKind, FlowList, RunningWorkload};
 use weft_policy::{Cluster, Pod};
 
-use crate::key::{Key, Other};
+use crate::key::Other;
+use crate::lines::{sum, undo_nat};
 use crate::record::MAX_ROWS;
 use crate::report::{Place, allows};
+use crate::row::{Peer, Row};
 use crate::workload::{Title, name_of};
-use crate::{DAY, Namespaces, Report, Side, Workload};
+use crate::{DAY, Namespaces, Report};
 
 /// The maximum number of rows of all nodes.
 const MAX_SURVEYED: usize = 200_000;
@@ -24,56 +25,6 @@ const MAX_TEXT: usize = 512;
 
 /// The seconds by which a node's record may be shorter than the others' without a remark.
 const TOLERANCE: u32 = 600;
-
-/// The other end in a [`Row`].
-#[derive(Debug)]
-pub(crate) enum Peer {
-    Workload(Arc<Workload>),
-    Addresses(IpNet, Place),
-}
-
-/// A row of a report.
-#[derive(Debug)]
-pub(crate) struct Row {
-    pub(crate) key: Key,
-    /// The full name of the reporting node.
-    pub(crate) node: Arc<str>,
-    pub(crate) own: Arc<Workload>,
-    pub(crate) peer: Peer,
-    /// Whether the peer is a Pod, and that node may speak for its namespace too.
-    pub(crate) vouches_for_peer: bool,
-    count: u64,
-    age: u32,
-}
-
-impl Row {
-    /// Returns the addresses of the own node's DNS server if the row has queries to it, and else none.
-    pub(crate) fn resolvers(&self) -> Vec<IpAddr> {
-        match (&self.peer, self.key.side, self.key.port.port) {
-            (Peer::Addresses(_, place), Side::Egress, Some(53)) => {
-                place.resolvers.into_iter().flatten().collect()
-            }
-            _ => Vec::new(),
-        }
-    }
-
-    /// Returns the source and the destination.
-    pub(crate) fn ends(&self) -> (End, End) {
-        let named = |Workload { namespace, name, .. }: &Workload| End {
-            kind: EndKind::Workload,
-            namespace: Some(namespace.clone()),
-            name: name.clone(),
-            addresses: None,
-        };
-        let peer = match &self.peer {
-            Peer::Workload(workload) => named(workload),
-            Peer::Addresses(block, Place { kind, name, .. }) => {
-                End { kind: *kind, namespace: None, name: name.clone(), addresses: Some(*block) }
-            }
-        };
-        self.key.side.order(named(&self.own), peer)
-    }
-}
 
 /// The flows of the mesh, as far as one node may see them.
 #[derive(Debug, Default)]
@@ -128,7 +79,7 @@ impl Survey {
             .into_iter()
             .filter(|one| is_short(&one.namespace) && is_short(&one.name));
         let workloads = BTreeMap::from_iter(workloads.map(|one| (one.id, Arc::new(one))));
-        let node = Arc::<str>::from(node);
+        let [node, nickname] = [node, nickname].map(Arc::<str>::from);
         self.rows.extend(report.rows.into_iter().take(room).filter_map(|(key, count, age)| {
             let own =
                 workloads.get(&key.own).filter(|own| allows(namespaces, &own.namespace))?.clone();
@@ -139,12 +90,20 @@ impl Survey {
                     report.places.get(&block).filter(|place| is_short(&place.name))?.clone(),
                 ),
             };
+            // A listing also finds the flows of Pods that have ended.
+            if let (0, Peer::Addresses(block, Place { kind: EndKind::Address, .. })) =
+                (count, &peer)
+                && self.ranges.iter().any(|range| range.contains(block))
+            {
+                return None;
+            }
             let vouches_for_peer =
                 matches!(&peer, Peer::Workload(peer) if allows(namespaces, &peer.namespace));
             // No sum of such counts overflows.
             Some(Row {
                 key,
                 node: node.clone(),
+                nickname: nickname.clone(),
                 own,
                 peer,
                 vouches_for_peer,
@@ -188,46 +147,10 @@ impl Survey {
             name: name.to_owned(),
             // A container has a Pod for each of its interfaces.
             pods: BTreeSet::from_iter(pods.iter().map(|pod| (&pod.node, &pod.name))).len(),
+            names: pods.iter().map(|pod| pod.name.clone()).collect(),
+            addresses: pods.iter().flat_map(|pod| &pod.addresses).copied().collect(),
         });
-        let flows = sum(self.rows.iter().map(|row| (row, row.key.rule.clone())));
+        let flows = sum(undo_nat(&self.rows));
         FlowList { flows, workloads: workloads.collect(), coverage: self.coverage() }
     }
-}
-
-/// Sums rows, each with its rule, so that a connection counts once even if both ends have seen it.
-pub(crate) fn sum<'a>(rows: impl Iterator<Item = (&'a Row, Option<String>)>) -> Vec<Flow> {
-    let mut all = BTreeMap::<_, BTreeMap<_, _>>::new();
-    for (row, rule) in rows {
-        let outcomes = all.entry((row.ends(), row.key.port)).or_default();
-        let (sent, received, age) =
-            outcomes.entry((row.key.outcome, rule)).or_insert((0, 0, row.age));
-        *if row.key.side == Side::Egress { sent } else { received } += row.count;
-        *age = row.age.min(*age);
-    }
-    let mut flows = Vec::new();
-    for (((from, to), port), outcomes) in all {
-        // If another node denies a connection, that of its source only sees that it is unanswered. Denials are sorted first.
-        let mut denied_elsewhere = 0;
-        for ((outcome, rule), (mut sent, received, age_s)) in outcomes {
-            if outcome == Outcome::Denied {
-                denied_elsewhere += received.saturating_sub(sent);
-            } else if outcome == Outcome::Unanswered && denied_elsewhere > 0 {
-                sent = sent.saturating_sub(denied_elsewhere);
-                if sent + received == 0 {
-                    continue;
-                }
-            }
-            let connections = sent.max(received).max(1);
-            flows.push(Flow {
-                from: from.clone(),
-                to: to.clone(),
-                port,
-                outcome,
-                rule,
-                connections,
-                age_s,
-            });
-        }
-    }
-    flows
 }

@@ -38,6 +38,7 @@ fn sighting(side: Side, from: &str, to: &str, port: u16) -> Sighting {
         own: Workload::of(&pod(own)).into(),
         other,
         port: port_of(Protocol::Tcp, port),
+        host_port: None,
         is_ipv6: false,
     }
 }

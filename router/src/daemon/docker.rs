@@ -138,7 +138,13 @@ impl weft_docker::Host for DockerHost {
             let denial =
                 [&verdict.egress, &verdict.ingress].into_iter().find(|decision| !decision.allowed);
             recorder.note(
-                Ends { source: client, source_port: None, destination: pod.ip(), port },
+                Ends {
+                    source: client,
+                    source_port: None,
+                    destination: pod.ip(),
+                    port,
+                    host_port: None,
+                },
                 denial.map(ToString::to_string),
             );
         }

@@ -20,10 +20,18 @@ pub(crate) struct Pod {
 impl Pod {
     /// Attaches the Pod `NAMESPACE/NAME`. Its label `app` is the name up to the first dash.
     pub(crate) fn new(lab: &Lab, host: usize, full_name: &str) -> Self {
+        Self::with(lab, host, full_name, &[])
+    }
+
+    fn with(lab: &Lab, host: usize, full_name: &str, flags: &[&str]) -> Self {
         let (namespace, name) = full_name.split_once('/').expect("a namespace");
         let label = format!("app={}", name.split('-').next().unwrap_or(name));
         let address = lab
-            .attach(host, name, &["--namespace", namespace, "--pod", name, "--label", &label])
+            .attach(
+                host,
+                name,
+                &[&["--namespace", namespace, "--pod", name, "--label", &label], flags].concat(),
+            )
             .swap_remove(0);
         lab.settle(host);
         Self { netns: open(&lab.pod_namespace(host, name)), address }
@@ -126,8 +134,12 @@ fn each_connection_is_listed_once_with_its_outcome() {
     all.insert(3, "x/web x/db 83/tcp denied 2");
     all.push("x/web x/web 84/udp unanswered 1");
     assert_eq!(await_flows(&lab, 1, "", &all).coverage.gaps, [""; 0]);
-    let denied =
-        await_flows(&lab, 1, "-n x --from web --to x/db --outcome denied --since 1h", &all[3..4]);
+    let denied = await_flows(
+        &lab,
+        1,
+        "-n x --from x/web-2 --to 10.32.0.0/12 --outcome denied --since 1h",
+        &all[3..4],
+    );
     assert_eq!(denied.flows[0].rule.as_deref(), Some("isolated for ingress by x/db"));
 }
 
@@ -193,4 +205,55 @@ fn limited_member_sees_only_the_flows_of_its_namespaces() {
         Promise::Isolation
             .check(|| assert!(answer.contains(expected) && !answer.contains("vault"), "{answer}"));
     }
+}
+
+#[test]
+fn successor_at_an_address_inherits_no_flow() {
+    let lab = Lab::pair("flowheir", &[]);
+    let db = Pod::new(&lab, 2, "x/db");
+    let mut open = Vec::new();
+    for (name, port) in [("one", 81), ("two", 82)] {
+        let job = Pod::with(&lab, 1, &format!("x/{name}"), &["--ip", "10.32.5.5/12"]);
+        job.connect(&db, port);
+        open.push(job.connect(&db, port));
+        await_flows(
+            &lab,
+            1,
+            &format!("--from {name}"),
+            &[&format!("x/{name} x/db {port}/tcp answered 2")],
+        );
+        if name == "one" {
+            lab.weft_ok(
+                1,
+                &["detach", "--netns", &format!("/run/netns/{}", lab.pod_namespace(1, name))],
+                "",
+            );
+        }
+    }
+}
+
+#[test]
+fn connection_to_a_port_of_another_host_is_listed_once_and_stays_allowed() {
+    let lab = Lab::on_lan("flownat", 2).with_pair(&[]);
+    let [web, db] = [(1, "x/web"), (2, "x/db")]
+        .map(|(host, name)| Pod::with(&lab, host, name, &["--publish", "8080:80"]));
+    let _server = db.netns.run(|| TcpListener::bind("0.0.0.0:80")).flatten().unwrap();
+    let inside = lab.weft_ok(2, &["expose", "--address-only"], "");
+    let connect = |from: &Netns, host: &str| {
+        let server = format!("{host}:8080").parse().unwrap();
+        from.run(|| TcpStream::connect_timeout(&server, PATIENCE)).flatten().unwrap();
+    };
+    let call =
+        || ["10.99.0.2", inside.split('/').next().unwrap()].map(|host| connect(&web.netns, host));
+    call();
+    connect(&open(&lab.namespace(1)), "10.99.0.2");
+    await_flows(
+        &lab,
+        1,
+        "",
+        &["x/web x/db 80/tcp answered 2", "node h1 (10.99.0.1) x/db 80/tcp answered 1"],
+    );
+    apply(&lab, &lab.weft_ok(1, &["policy", "suggest", "x"], ""), 3);
+    lab.settle(1);
+    call();
 }

@@ -54,6 +54,6 @@ fn port(text: &str) -> Result<String, &'static str> {
     match (number.parse::<u16>(), rest) {
         (Ok(number), "" | "/tcp" | "/udp" | "/sctp") => Ok(format!("{number}{rest}")),
         _ if ["tcp", "udp", "sctp", "icmp"].contains(&&*text) => Ok(text),
-        _ => Err("must be a number, a protocol, or both, such as 53, icmp or 53/udp"),
+        _ => Err("must be a number up to 65535, a protocol, or both, such as 53, icmp or 53/udp"),
     }
 }

@@ -1,6 +1,6 @@
 //! The recorded flows.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use weft_api::flows::{Coverage, Flow, FlowList};
 
@@ -24,10 +24,15 @@ pub(crate) fn denied(FlowList { flows, coverage, .. }: &FlowList) -> String {
     }
 }
 
-/// Renders a flow for `--follow`.
+/// Renders a flow for `--follow`, with the time of its last connection.
 pub(crate) fn line(flow: &Flow) -> String {
     let [from, to, port, outcome, count, _, rule] = cells(flow);
-    format!("{}\n", format!("{from} -> {to}  {port}  {outcome}  +{count}  {rule}").trim_end())
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let time = weft_api::utc::utc(now.saturating_sub(flow.age_s.into()));
+    format!(
+        "{}\n",
+        format!("{time}  {from} -> {to}  {port}  {outcome}  +{count}  {rule}").trim_end()
+    )
 }
 
 pub(crate) fn period(coverage: &Coverage) -> String {

@@ -3,7 +3,9 @@
 mod names;
 mod tracker;
 
+use std::collections::BTreeSet;
 use std::io;
+use std::net::IpAddr;
 use std::os::fd::BorrowedFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -30,7 +32,7 @@ const LISTING_INTERVAL: Duration = Duration::from_secs(600);
 const LISTING_REST: u32 = 50;
 
 /// The least time before the record is saved for the first time, and again.
-const FIRST_SAVING: Duration = Duration::from_secs(600);
+const FIRST_SAVING: Duration = Duration::from_secs(30);
 const SAVING_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The record of this node, and its sources.
@@ -131,10 +133,10 @@ impl Recorder {
     }
 
     /// Takes the names from a new state. This must come before the flows of Pods that have ended are deleted.
-    pub(crate) fn set_state(&self, state: Arc<PolicyState>) {
+    pub(crate) fn set_state(&self, state: Arc<PolicyState>, vacated: BTreeSet<IpAddr>) {
         let mut tracker = self.tracker();
         tracker.round(&self.events, true);
-        tracker.names = Some(Names::new(state, self.ranges.clone(), self.serves_dns));
+        tracker.rename(Names::new(state, self.ranges.clone(), self.serves_dns), vacated);
     }
 
     /// Notes a connection that connection tracking does not show: a denied one with its rule, or a relayed one.

@@ -21,6 +21,8 @@ pub struct Ends {
     pub destination: IpAddr,
     /// The protocol, and the port there.
     pub port: Port,
+    /// The port before DNAT, if there was any.
+    pub host_port: Option<u16>,
 }
 
 /// Pods by their addresses, each with its workload once that was needed.
@@ -67,6 +69,7 @@ impl Names {
                 own: self.subject(own)?,
                 other: self.party(other),
                 port: ends.port,
+                host_port: ends.host_port.filter(|_| side == Side::Ingress),
                 is_ipv6: own.is_ipv6(),
             })
         })

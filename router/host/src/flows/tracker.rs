@@ -31,6 +31,9 @@ const LINGERING: Time = 120;
 /// The maximum number of denied connections in one generation of [`Tracker::denied`].
 const MAX_DENIED: usize = 2048;
 
+/// The maximum size of [`Tracker::vacated`].
+const MAX_VACATED: usize = 16_384;
+
 /// The time in which the limit of the kernel's log allows a burst again.
 const LOG_PERIOD: Time = 5;
 
@@ -48,6 +51,8 @@ struct Connection {
     fate: Fate,
     /// Whether it counts. Otherwise it may have been counted before.
     is_new: bool,
+    /// Whether it was listed after its end.
+    has_ended: bool,
     time: Time,
     /// The moments of the first look at it, and of the next.
     began: Instant,
@@ -67,6 +72,8 @@ pub(super) struct Tracker {
     /// The connections whose outcome or other end is not known yet, by their sources, and their number.
     waiting: BTreeMap<IpAddr, Vec<Connection>>,
     waiting_count: usize,
+    /// The addresses of other nodes' Pods that have ended.
+    vacated: BTreeSet<IpAddr>,
     /// Two generations of denied connections, whose repeated packets do not count, and the birth of the younger one.
     denied: ([BTreeSet<Ends>; 2], Time),
     /// The number of each source's logged packets in the present [`LOG_PERIOD`], and the start of that.
@@ -83,6 +90,7 @@ impl Tracker {
             netlink: Netfilter::default(),
             waiting: BTreeMap::new(),
             waiting_count: 0,
+            vacated: BTreeSet::new(),
             denied: Default::default(),
             logged: Default::default(),
         }
@@ -92,6 +100,15 @@ impl Tracker {
         self.origin
             .1
             .saturating_add(self.origin.0.elapsed().as_secs().try_into().unwrap_or(Time::MAX))
+    }
+
+    /// Takes the names of a new state. `vacated` are the addresses of other nodes' Pods that have ended.
+    pub(super) fn rename(&mut self, names: Names, vacated: BTreeSet<IpAddr>) {
+        while self.vacated.len() + vacated.len() > MAX_VACATED && self.vacated.pop_first().is_some()
+        {
+        }
+        self.vacated.extend(vacated);
+        self.names = Some(names);
     }
 
     /// Notes that connections are missing.
@@ -135,8 +152,7 @@ impl Tracker {
     /// Handles a flow of a listing. This keeps old connections in the record, and finds those that were missed.
     pub(super) fn note_listed(&mut self, flow: Flow, is_open: bool) {
         if let Some(connection) = self.connection_of(flow) {
-            let time = connection.time.saturating_sub(if is_open { 0 } else { LINGERING });
-            self.follow(Connection { is_new: false, time, ..connection });
+            self.follow(Connection { is_new: false, has_ended: !is_open, ..connection });
         }
     }
 
@@ -184,16 +200,25 @@ impl Tracker {
             source_port: port.port,
             destination: source,
             port: Port { port: source_port, ..port },
+            host_port: None,
         };
         let is_known = |names: &Names| {
-            names.sightings(&reverse).iter().flatten().any(|seen| self.record.knows(seen))
+            names
+                .sightings(&reverse)
+                .iter()
+                .flatten()
+                .any(|seen| self.record.knows(seen, Outcome::Answered))
         };
         let is_reversed = port.port >= Some(FIRST_CLIENT_PORT)
             && source_port < Some(FIRST_CLIENT_PORT)
             && (lacks_start
                 || port.protocol == Protocol::Udp && self.names.as_ref().is_some_and(is_known));
-        let ends =
-            if is_reversed { reverse } else { Ends { source, source_port, destination, port } };
+        let host_port = flow.asked_port.filter(|_| flow.asked != destination);
+        let ends = if is_reversed {
+            reverse
+        } else {
+            Ends { source, source_port, destination, port, host_port }
+        };
         let fate = || {
             if flow.is_answered() || is_reversed && !lacks_start {
                 Fate::Known(Outcome::Answered, None)
@@ -213,6 +238,7 @@ impl Tracker {
             seen,
             fate: fate(),
             is_new: true,
+            has_ended: false,
             time: self.now(),
             began: now,
             due: now,
@@ -253,7 +279,7 @@ impl Tracker {
 
     /// Records a connection if all about it is known, or its time is over. Returns whether it has done so.
     fn settle(&mut self, connection: &mut Connection, now: Instant) -> bool {
-        let Connection { ends, seen, fate, is_new, time, began, due } = connection;
+        let Connection { ends, seen, fate, is_new, has_ended, time, began, due } = connection;
         let is_late = now >= *began + PATIENCE;
         *due = (now + now.saturating_duration_since(*began)).min(*began + PATIENCE);
         if let Fate::Open(flow) = fate {
@@ -275,10 +301,22 @@ impl Tracker {
             }
         }
         let (Fate::Known(outcome, rule), true) = (fate, is_named || is_late) else { return false };
-        if !ends.source_port.is_some_and(|port| is_probe((ends.source, port).into())) {
-            seen.iter()
-                .flatten()
-                .for_each(|seen| self.record.add(seen, *outcome, rule.as_deref(), *is_new, *time));
+        if ends.source_port.is_some_and(|port| is_probe((ends.source, port).into())) {
+            return true;
+        }
+        // The flows of another node's Pod outlast it here, and its address may have a new owner. That node knows better.
+        let may_be_stale = !*is_new
+            && seen.iter().any(Option::is_none)
+            && (*has_ended
+                || self.vacated.contains(&ends.source)
+                || self.vacated.contains(&ends.destination));
+        for seen in seen.iter().flatten() {
+            let is_known = !*is_new && self.record.knows(seen, *outcome);
+            if is_known || rule.is_some() || !(may_be_stale && matches!(seen.other, Party::Pod(_)))
+            {
+                let time = time.saturating_sub(if is_known && *has_ended { LINGERING } else { 0 });
+                self.record.add(seen, *outcome, rule.as_deref(), *is_new, time);
+            }
         }
         true
     }

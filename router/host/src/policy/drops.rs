@@ -127,6 +127,7 @@ fn denied_connection(message: &[u8], logged: &DroppedPacket) -> Option<flows::En
         source: logged.source.parse().ok()?,
         source_port,
         destination: logged.destination.parse().ok()?,
+        host_port: None,
         port,
     })
 }

@@ -135,8 +135,13 @@ impl Worker {
                 match request {
                     // Each request contains the complete state, so only the last one matters.
                     Request::Enforce(token, state) => {
-                        self.named.store(state.clone());
-                        self.recorder.iter().for_each(|recorder| recorder.set_state(state.clone()));
+                        let before = self.named.swap(state.clone());
+                        if let Some(recorder) = &self.recorder {
+                            recorder.set_state(
+                                state.clone(),
+                                super::cuts::vacated(&before.cluster.others, &state.cluster.others),
+                            );
+                        }
                         self.wanted = Some((token, state));
                         changed = true;
                     }
