@@ -37,7 +37,8 @@ kube_flows() {
 # flows_shop: starts the proxy, the web servers and the database. Each passes requests on to the Service of the next.
 flows_shop() {
     local name relay='def relay(next): .spec.template.spec.containers[0] |= (del(.args) | .readinessProbe = {tcpSocket: {port: 8080}, periodSeconds: 1} |
-        .command = ["sh", "-c", "echo P:/:http://\(next):80/ >/httpd.conf; exec busybox httpd -f -p 8080 -c /httpd.conf"]);'
+        .command = ["sh", "-c", "busybox mkdir /cgi-bin; echo \"#!/bin/sh\ncurl -sim 4 http://\(next)/ || echo Status: 503\" >/cgi-bin/index.cgi;" +
+            "busybox chmod +x /cgi-bin/index.cgi; exec busybox httpd -f -p 8080 -h /"]);'
     kube_namespace shop
     {
         migrate_controller Deployment db .
