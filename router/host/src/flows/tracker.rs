@@ -6,9 +6,9 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use weft_api::flows::{Outcome, Port, Protocol};
-use weft_flows::{Omission, Party, Record, Sighting, Time, port_of};
+use weft_flows::{Omission, Party, Record, Side, Sighting, Time, port_of};
 use weft_layout::DNS_PORT;
-use weft_policy::nft::{LOG_BURST, Payload};
+use weft_policy::nft::{LOG_BURST, Payload, TOTAL_LOG_BURST};
 
 use super::names::{Ends, Names};
 use crate::netfilter::conntrack::{FIRST_CLIENT_PORT, Flow, events};
@@ -59,6 +59,20 @@ struct Connection {
     due: Instant,
 }
 
+/// The owner of a share of the work: a Pod as a source, or as the destination of all that are no Pods.
+type Payer = (IpAddr, Side);
+
+impl Connection {
+    fn payer(&self) -> Payer {
+        match &self.seen {
+            [None, Some(Sighting { other: Party::Outside(_), .. })] => {
+                (self.ends.destination, Side::Ingress)
+            }
+            _ => (self.ends.source, Side::Egress),
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Tracker {
     pub(super) record: Record,
@@ -69,8 +83,8 @@ pub(super) struct Tracker {
     /// A moment, and its time on the record's clock.
     origin: (Instant, Time),
     netlink: Netfilter,
-    /// The connections whose outcome or other end is not known yet, by their sources, and their number.
-    waiting: BTreeMap<IpAddr, Vec<Connection>>,
+    /// The connections whose outcome or other end is not known yet, and their number.
+    waiting: BTreeMap<Payer, Vec<Connection>>,
     waiting_count: usize,
     /// The addresses of other nodes' Pods that have ended.
     vacated: BTreeSet<IpAddr>,
@@ -134,7 +148,7 @@ impl Tracker {
         for _ in 0..MAX_MESSAGES {
             match events::next(events).map(|flow| self.connection_of(flow?)) {
                 Ok(Some(connection)) => {
-                    let count = lookups.entry(connection.ends.source).or_default();
+                    let count = lookups.entry(connection.payer()).or_default();
                     *count += 1;
                     if *count <= MAX_LOOKUPS {
                         self.follow(connection)
@@ -173,6 +187,9 @@ impl Tracker {
         *count += 1;
         if *count == LOG_BURST {
             self.miss(Omission::Unlogged, seen.iter().flatten().next());
+        }
+        if self.logged.0.values().sum::<u32>() == TOTAL_LOG_BURST {
+            self.miss(Omission::Unlogged, None);
         }
         let ([young, old], birth) = &mut self.denied;
         if time.saturating_sub(*birth) > LINGERING || young.len() >= MAX_DENIED {
@@ -247,7 +264,7 @@ impl Tracker {
 
     /// Records a connection, or lets it wait.
     fn follow(&mut self, mut connection: Connection) {
-        let (source, now) = (connection.ends.source, connection.began);
+        let (payer, now) = (connection.payer(), connection.began);
         if let Some(rule) = self.names.as_ref().and_then(|names| names.dns_denial(&connection.ends))
         {
             // A listed query may be older than the policy.
@@ -259,10 +276,10 @@ impl Tracker {
         if self.settle(&mut connection, now) {
             return;
         }
-        let used = self.waiting.get(&source).map_or(0, Vec::len);
+        let used = self.waiting.get(&payer).map_or(0, Vec::len);
         // Listed flows leave most of the room to new ones.
         if used * if connection.is_new { 4 } else { 64 } < MAX_WAITING - self.waiting_count {
-            self.waiting.entry(source).or_default().push(connection);
+            self.waiting.entry(payer).or_default().push(connection);
             self.waiting_count += 1;
         } else if matches!(connection.fate, Fate::Known(..)) {
             self.settle(&mut connection, now + PATIENCE);

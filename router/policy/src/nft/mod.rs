@@ -85,6 +85,8 @@ mod tests;
 
 /// The number of denied packets of one source that are logged before a limit applies.
 pub const LOG_BURST: u32 = 100;
+/// The same for all sources together.
+pub const TOTAL_LOG_BURST: u32 = 1000;
 
 /// Returns whether the prefix of a logged packet means that policies or networks have denied its connection.
 pub fn is_denial(prefix: &str) -> bool {

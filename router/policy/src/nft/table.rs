@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use weft_layout::Mac;
 use weft_layout::rules::TableId;
 
-use super::{LOG_BURST, LOG_GROUP, is_denial};
+use super::{LOG_BURST, LOG_GROUP, TOTAL_LOG_BURST, is_denial};
 use crate::Protocol;
 
 /// The content of a table. `R` is the type of its rules, which `Display` writes in the language of `nft`.
@@ -256,7 +256,7 @@ impl<R: From<String>> Table<R> {
                     "type {kind}; size 4096; flags dynamic,timeout; timeout 10s; gc-interval 1m"
                 );
                 self.sets.insert(format!("logged_{ip}"), Set { kind, elements: BTreeMap::new() });
-                let of_all = "limit rate 200/second burst 1000 packets";
+                let of_all = format!("limit rate 200/second burst {TOTAL_LOG_BURST} packets");
                 rules.insert(
                     0,
                     format!("update @logged_{ip} {{ {ip} saddr {limit} }} {of_all} {log}").into(),
