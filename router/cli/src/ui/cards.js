@@ -22,26 +22,26 @@ const squares = (card) => (card.kind === "namespace" ? [...card.members].slice(0
 let [arranged, moved] = [{}, undefined];
 
 // Gives each card its size and place, and each pair the points between its cards.
-export async function arrange({ cards, pairs }) {
+export async function arrange({ cards, pairs, isGrid }) {
   for (const card of cards) {
     card.width = Math.max(160, 54 + 9 * short(card.title).length);
     const lines = Math.ceil(squares(card).length / columns(card));
     card.height = HEAD + card.ports.length * ROW + (lines && lines * SQUARE + 6);
   }
-  const groups = [...new Set(cards.map((card) => card.group))];
-  const arrows = pairs.map(({ from, to }) => [from.index, to.index, 1]);
-  // Many clients of one server, or servers of one client, are spread over several columns.
-  for (const [outer, inner] of [[0, 1], [1, 0]]) {
-    const passed = new Set(arrows.map((ends) => ends[inner]));
-    for (const fan of Map.groupBy(arrows.filter((ends) => !passed.has(ends[outer])), (ends) => ends[inner]).values()) {
-      if (fan.length > 6) fan.forEach((ends, at) => { ends[2] = 1 + at % Math.ceil(Math.sqrt(fan.length / 2)); });
-    }
+  if (isGrid) {
+    const [width, height] = ["width", "height"].map((size) => Math.max(...cards.map((card) => card[size])) + 8);
+    const length = Math.round(Math.sqrt(cards.length * height / width * map.clientWidth / map.clientHeight)) || 1;
+    cards.forEach((card, at) => Object.assign(card, { x: at % length * width, y: Math.floor(at / length) * height, width: width - 8 }));
+    arranged = { key: "grid" };
+    return;
   }
+  const groups = [...new Set(cards.map((card) => card.group))];
+  const arrows = pairs.map(({ from, to }) => [from.index, to.index]);
   // Cards without arrows would form one long column, so unseen arrows put them in rows.
-  const joined = new Set(arrows.flatMap((ends) => ends.slice(0, 2)));
+  const joined = new Set(arrows.flat());
   for (const idle of Map.groupBy(cards.filter((card) => !joined.has(card.index)), (card) => card.group).values()) {
     const length = Math.ceil(Math.sqrt(idle.length));
-    idle.forEach((card, at) => at % length && arrows.push([idle[at - 1].index, card.index, 1]));
+    idle.forEach((card, at) => at % length && arrows.push([idle[at - 1].index, card.index]));
   }
   const parts = { cards: cards.map(({ width, height, group }) => [width, height, group ? groups.indexOf(group) : null]), arrows };
   const key = JSON.stringify(parts);
@@ -107,7 +107,7 @@ function frame(namespace, cards, open) {
     svg("text", { x: x + MARGIN, y: y + 19, ...button(`Namespace ${namespace}`, () => open({ namespace })) }, namespace));
 }
 
-export function drawCards({ cards, pairs }, { selected, search, select, open }) {
+export function drawCards({ cards, pairs, isGrid }, { selected, search, select, open }) {
   const chosen = cards.find((card) => card.id === selected);
   const isFound = (card) => [...card.members.keys()].some((name) => `${card.group ?? card.title}/${name}`.toLowerCase().includes(search));
   const isLit = (card) => (chosen && !search ? card === chosen : isFound(card));
@@ -115,9 +115,13 @@ export function drawCards({ cards, pairs }, { selected, search, select, open }) 
   const arrows = pairs.flatMap((pair) => pair.rows.map((row) => arrow(pair, row, isLit(pair.from) || isLit(pair.to) ? "" : "dimmed")));
   const focused = document.activeElement.ariaLabel;
   map.replaceChildren(
-    ...[...Map.groupBy(cards.filter((card) => card.group), (card) => card.group)].map(([name, some]) => frame(name, some, open)),
+    ...[...Map.groupBy(cards.filter((card) => card.group && !isGrid), (card) => card.group)].map(([name, some]) => frame(name, some, open)),
     ...arrows.sort((a, b) => b.classList.contains("answered") - a.classList.contains("answered")),
-    ...cards.map((card) => cardShape(card, card === chosen ? "selected" : isLit(card) || near.has(card) ? "" : "dimmed", () => select(card))));
+    ...cards.map((card) => {
+      const look = card === chosen ? "selected" : isLit(card) || near.has(card) ? "" : "dimmed";
+      const opens = card.focus && (isGrid || card.kind === "namespace");
+      return cardShape(card, `${look} ${isGrid ? worst([...card.from, ...card.to]) : ""}`, () => (opens ? open(card.focus) : select(card)));
+    }));
   [...map.querySelectorAll("[tabindex]")].find((shape) => shape.ariaLabel === focused)?.focus();
   const box = map.getBBox();
   const [width, height] = [Math.max(box.width + 48, map.clientWidth / 1.25), Math.max(box.height + 48, map.clientHeight / 1.25)];

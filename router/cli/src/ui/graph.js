@@ -2,10 +2,12 @@
 
 // With more services than this, a namespace is one card unless it is opened.
 const MANY = 30;
+// With more cards than this, their names would be too small. They then form a grid without arrows.
+const GRID = 50;
 // With more ends of one kind, such as nodes, they share a card.
 const FEW = 3;
 // The most ports on a card, and the most cards and pairs of them on a map.
-const [PORTS, CARDS, PAIRS] = [5, 250, 600];
+const [PORTS, CARDS, PAIRS] = [5, 600, 600];
 export const OTHER_PORTS = "other ports";
 const PLURALS = { node: "Nodes", network: "Networks", address: "Outside" };
 
@@ -62,8 +64,9 @@ export function graphOf(allFlows, workloads, focus) {
     return items.filter((item) => kept.has(item));
   }
   const cards = keep([...all.values()], CARDS, (card) => [...card.from, ...card.to]);
+  const isGrid = cards.length > GRID && !focus.name;
   cards.forEach((card, index) => {
-    const ports = card.kind === "namespace" ? [] : [...Map.groupBy(card.to, portOf)];
+    const ports = isGrid || card.kind === "namespace" ? [] : [...Map.groupBy(card.to, portOf)];
     // A scan must not push the ports in use off the card.
     const used = ([, some]) => (some.some((flow) => flow.outcome === "answered") ? some.filter((flow) => flow.outcome === "answered") : some);
     const shown = keep(ports, PORTS, used, -1).sort(([a], [b]) => a.localeCompare(b, "en", { numeric: true }));
@@ -72,7 +75,7 @@ export function graphOf(allFlows, workloads, focus) {
     card.detail ??= card.members.size > 1 ? count(card.members.size, "service") : [...card.members.keys()][0].slice(0, 18);
     card.index = index;
   });
-  const drawn = links.filter(({ from, to }) => from !== to && from.ports && to.ports);
+  const drawn = links.filter(({ from, to }) => !isGrid && from !== to && from.ports && to.ports);
   const allPairs = [...Map.groupBy(drawn, ({ from, to }) => `${from.index} ${to.index}`).values()]
     .map((some) => ({ from: some[0].from, to: some[0].to, flows: some.map(({ flow }) => flow) }));
   const pairs = keep(allPairs, PAIRS, (pair) => pair.flows);
@@ -80,5 +83,5 @@ export function graphOf(allFlows, workloads, focus) {
     const row = (flow) => pair.to.ports.findIndex(({ name }) => name === portOf(flow) || name === OTHER_PORTS);
     pair.rows = [...Map.groupBy(pair.flows, row)];
   }
-  return { flows, cards, pairs, size, isCut: cards.length < all.size || pairs.length < allPairs.length };
+  return { flows, cards, pairs, size, isGrid, isCut: cards.length < all.size || pairs.length < allPairs.length };
 }

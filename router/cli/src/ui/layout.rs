@@ -12,8 +12,8 @@ const MAX_PARTS: usize = 1500;
 pub(super) struct Parts {
     /// The width, the height and the group of each card.
     cards: Vec<(u16, u16, Option<u16>)>,
-    /// The indices of the cards that each arrow joins, and its least length in columns.
-    arrows: Vec<(usize, usize, u8)>,
+    /// The indices of the cards that each arrow joins.
+    arrows: Vec<(usize, usize)>,
 }
 
 /// The centre of each card, and the points of each arrow.
@@ -26,16 +26,16 @@ pub(super) struct Layout {
 /// Returns the places of the parts, or `None` if they are too many or do not fit together.
 pub(super) fn arrange(Parts { cards, arrows }: &Parts) -> Option<Layout> {
     if cards.len() + arrows.len() > MAX_PARTS
-        || arrows.iter().any(|(from, to, _)| from == to || *from.max(to) >= cards.len())
+        || arrows.iter().any(|(from, to)| from == to || *from.max(to) >= cards.len())
     {
         return None;
     }
     let mut graph = Graph::new(GraphOptions { multigraph: true, compound: true, directed: true });
     graph.set_graph(GraphLabel {
         rankdir: RankDir::LR,
-        nodesep: 24.0,
+        nodesep: 26.0,
         ranksep: 64.0,
-        edgesep: 14.0,
+        edgesep: 18.0,
         ..GraphLabel::default()
     });
     for (index, &(width, height, group)) in cards.iter().enumerate() {
@@ -51,16 +51,16 @@ pub(super) fn arrange(Parts { cards, arrows }: &Parts) -> Option<Layout> {
             graph.set_parent(index.to_string(), format!("group {group}"));
         }
     }
-    for &(from, to, length) in arrows {
+    for (from, to) in arrows {
         graph.set_edge_with_label(
             from.to_string(),
             to.to_string(),
-            EdgeLabel { weight: 1.0, minlen: length.clamp(1, 8).into(), ..EdgeLabel::default() },
+            EdgeLabel { weight: 1.0, ..EdgeLabel::default() },
         );
     }
     dugong::layout(&mut graph).ok()?;
     let centre = |index: usize| graph.node(&index.to_string()).and_then(|node| node.x.zip(node.y));
-    let points = |(from, to, _): &(usize, usize, u8)| {
+    let points = |(from, to): &(usize, usize)| {
         Some(
             graph
                 .edge(&from.to_string(), &to.to_string(), None)?
@@ -88,14 +88,9 @@ mod tests {
             let cards = Vec::from_iter(
                 (0..count).map(|index| (100, 40, Some(index % 4).filter(|group| *group > 0))),
             );
-            let arrows = (0..2 * cards.len()).map(|step| {
-                (
-                    step % cards.len(),
-                    (step * step / 3 + 1) % cards.len(),
-                    1 + u8::from(step % 7 == 0),
-                )
-            });
-            let arrows = arrows.filter(|(from, to, _)| from != to).collect();
+            let arrows = (0..2 * cards.len())
+                .map(|step| (step % cards.len(), (step * step / 3 + 1) % cards.len()));
+            let arrows = arrows.filter(|(from, to)| from != to).collect();
             let layout = arrange(&Parts { cards, arrows }).unwrap();
             let mut pairs = layout.cards.iter().tuple_combinations();
             assert!(
@@ -103,6 +98,6 @@ mod tests {
                 "{layout:?}"
             );
         }
-        assert!(arrange(&Parts { cards: vec![(1, 1, None)], arrows: vec![(0, 1, 1)] }).is_none());
+        assert!(arrange(&Parts { cards: vec![(1, 1, None)], arrows: vec![(0, 1)] }).is_none());
     }
 }

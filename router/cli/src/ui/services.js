@@ -12,9 +12,8 @@ const [panel, summary, period, dns, nodes] = ["panel", "summary", "period", "dns
 export const services = {
   interval: 10000, read, draw, status: undefined, problems: [], selected: undefined, search: "",
   select(card) {
-    if (card.kind === "namespace") return services.open(card.focus);
     services.selected = services.selected === card.id ? undefined : card.id;
-    return draw();
+    draw();
   },
   // The focus is part of the address, so that the browser's history works.
   open(focus) {
@@ -79,6 +78,7 @@ async function draw() {
   const card = graph.cards.find(({ id }) => id === services.selected);
   const notices = [
     services.problems.length && html("a", { href: `?view=hosts${location.hash}` }, `The mesh has ${count(services.problems.length, "problem")}.`),
+    graph.isGrid && "Select a card to see its connections.",
     graph.isCut && "The map leaves out the least busy services and connections.",
     ...gaps.map((gap) => `The record is incomplete: ${gap}`),
   ];
