@@ -2,8 +2,8 @@
 
 import random
 
-NAMESPACES = "shop billing search accounts delivery media analytics support partners platform monitoring ingress".split()
-SERVICES = "gateway web api worker auth sync export mailer scheduler indexer rules audit files queue cache db".split()
+NAMESPACES = ["shop", "billing", "search", "accounts", "delivery", "media", "analytics", "support", "partners", "platform", "monitoring", "ingress"]
+SERVICES = ["gateway", "web", "api", "worker", "auth", "sync", "export", "mailer", "scheduler", "indexer", "rules", "audit", "files", "queue", "cache", "db"]
 PORTS = {"queue": 5672, "cache": 6379, "db": 5432, "gateway": 443, "files": 9000}
 
 
