@@ -1,5 +1,7 @@
 //! The record of flows: `weft flows`, the dry run, and `weft policy suggest`.
 
+mod projects;
+
 use std::net::{TcpListener, TcpStream, UdpSocket};
 
 use socket2::{Domain, Socket, Type};

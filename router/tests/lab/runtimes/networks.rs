@@ -268,6 +268,10 @@ fn ports(machines: &Machines) {
     machines.apply("site", &policy("2001:db8::9/128"));
     machines.until(2, "! systemctl is-active idle");
     Promise::Isolation.check(|| machines.refused(2, fetch, "curl: (5"));
+    for outcome in ["answered", "denied"] {
+        machines
+            .sh(1, &format!("weft flows --from 2001:db8::2 --to site | grep '80/tcp *{outcome}'"));
+    }
     machines.sh(1, "weft policy delete default/site; systemctl stop echo; docker rm -f site; docker run --rm -p 8080:80 busybox true");
 
     machines.sh(1, "systemd-run -u taken socat TCP6-LISTEN:8081,ipv6only=1 /dev/null");
