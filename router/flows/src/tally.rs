@@ -26,7 +26,13 @@ impl Tally {
             Some((_, last, sum)) if *last >= time => *sum = sum.saturating_add(count),
             _ => {
                 self.make_room(time);
-                self.spans.reserve_exact(1);
+                // Two sizes fragment the heap less than many.
+                let room = if self.spans.is_empty() {
+                    1
+                } else {
+                    MAX_SPANS.saturating_sub(self.spans.len())
+                };
+                self.spans.reserve_exact(room);
                 self.spans.push((time, time, count));
             }
         }

@@ -10,3 +10,12 @@ pub fn release_large_buffers() {
         libc::mallopt(libc::M_MMAP_THRESHOLD, 256 << 10);
     }
 }
+
+/// Returns the pages of freed small allocations to the kernel.
+pub fn trim() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: The call takes only a number, and locks the allocator.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}

@@ -100,6 +100,7 @@ impl Recorder {
             if has_news && Instant::now() >= saving {
                 saving = Instant::now() + SAVING_INTERVAL;
                 save(self.saved());
+                weft_netio::heap::trim();
             }
         }
     }

@@ -55,7 +55,9 @@ impl Request {
         resource: u16,
     ) -> Self {
         let kind = ((subsystem as u16) << 8) | u16::from(message);
-        let mut bytes = vec![0; 4];
+        // The request about a flow, of which there is one for each connection, needs no second allocation.
+        let mut bytes = Vec::with_capacity(128);
+        bytes.extend([0; 4]);
         bytes.extend(kind.to_ne_bytes());
         bytes.extend((flags | REQUEST).to_ne_bytes());
         bytes.extend([0; 8]);

@@ -30,7 +30,13 @@ fn namespaces_of(node: &Components, peer: PeerName) -> Namespaces {
         .map_or(Rights::NONE.namespaces, |rights| rights.namespaces.clone())
 }
 
+/// Does some work on another thread, and gives the memory back that it has freed.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> ApiResult<T> {
+    let work = || {
+        let result = work();
+        weft_netio::heap::trim();
+        result
+    };
     tokio::task::spawn_blocking(work).await.map(Json).map_err(|error| not_ready(error.to_string()))
 }
 
