@@ -141,7 +141,13 @@ impl Dropped {
 
     /// Forgets the results of probes that may no longer hold, because other software has changed its rules.
     pub(crate) fn invalidate(&mut self) {
-        self.suspects.values_mut().for_each(|suspect| suspect.probed = None);
+        for suspect in self.suspects.values_mut() {
+            suspect.probed = None;
+            // If the rule is gone, there may be no further sample that ends the note.
+            if suspect.place.is_some() {
+                suspect.misses = suspect.misses.max(MISSES);
+            }
+        }
     }
 
     /// Sends a probe if one is due, and returns the notes.
@@ -225,6 +231,15 @@ mod tests {
             matches!(&notes[..], [one] if one.to_string().contains("1/tcp, and others (rule)"))
         );
         assert_eq!(dropped.check_with(start + REMEMBERED, never), []);
+    }
+
+    #[test]
+    fn note_ends_with_its_rule() {
+        let (mut dropped, start) = (Dropped::default(), Instant::now());
+        [1, 1].into_iter().for_each(|port| dropped.note(sample(port), false, start));
+        assert_eq!(dropped.check_with(start, |_| Some("rule".to_owned())).len(), 1);
+        dropped.invalidate();
+        assert_eq!(dropped.check_with(start + PAUSE, |_| None), []);
     }
 
     #[test]
