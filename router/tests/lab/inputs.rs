@@ -106,8 +106,9 @@ fn apply_shows_its_effect_beforehand_and_warns_if_it_has_none() {
         let shown = lab.weft_ok(1, &["policy", "apply", "--dry-run", "-f", &policy], "");
         let words = shown.split_whitespace().collect::<Vec<_>>().join(" ");
         let expected = "NetworkPolicy default/deny created (dry run) FROM TO WOULD BE TRAFFIC \
-                        default/a and 1 alike default/web denied everything but TCP/80";
-        if words == expected { Ok(()) } else { Err(shown) }
+                        default/a and 1 alike default/web denied everything but TCP/80 \
+                        the change cuts none of the connections seen";
+        if words.starts_with(expected) { Ok(()) } else { Err(shown) }
     });
     assert_eq!(lab.json(1, &["policy", "get", "-o", "json"]).expect("JSON")["items"], json!([]));
     lab.await_ping(1, "a", web);
