@@ -51,6 +51,8 @@ pub struct Sighting {
     pub port: Port,
     /// The port that the client has asked for, if this node has translated that to its Pod.
     pub host_port: Option<u16>,
+    /// Whether this node has replaced the address of its Pod, the source, by one of its own.
+    pub is_masqueraded: bool,
     /// Whether it uses IPv6.
     pub is_ipv6: bool,
 }
@@ -99,6 +101,8 @@ pub(crate) struct Key {
     pub(crate) port: Port,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) host_port: Option<u16>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_masqueraded: bool,
     pub(crate) is_ipv6: bool,
     pub(crate) outcome: Outcome,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -37,30 +37,22 @@ pub(crate) fn undo_nat(rows: &[Row]) -> Vec<Line<'_>> {
     let (mut sent, mut received): (Vec<_>, Vec<_>) =
         lines.partition(|line| line.row.key.side == Side::Egress);
     follow_published_ports(&mut sent, &received);
-    // The number of connections between two Pods whose source the destination has not recognised.
-    let mut missing = BTreeMap::<_, u64>::new();
-    for line in &sent {
-        *missing.entry((line.from.clone(), line.target())).or_default() += line.count;
-    }
     let mut of_nodes = BTreeMap::<_, Vec<_>>::new();
     for line in &mut received {
-        missing
-            .entry((line.from.clone(), line.target()))
-            .and_modify(|count| *count = count.saturating_sub(line.count));
         if line.from.kind == EndKind::Node && line.from.name != *line.row.nickname {
             of_nodes.entry((line.from.name.clone(), line.target())).or_default().push(line);
         }
     }
     let mut renamed = Vec::new();
-    for line in sent.iter().filter(|line| line.rule.is_none()) {
-        let (missing, mut left) =
-            (missing.entry((line.from.clone(), line.target())).or_default(), line.count);
+    for line in sent.iter().filter(|line| line.row.key.is_masqueraded) {
+        let mut left = line.count;
         for masqueraded in
             of_nodes.get_mut(&(line.row.nickname.to_string(), line.target())).into_iter().flatten()
         {
-            let count = masqueraded.count.min(left).min(*missing);
-            (masqueraded.count, left, *missing) =
-                (masqueraded.count - count, left - count, *missing - count);
+            let count = masqueraded.count.min(left);
+            left -= count;
+            // A partial count does not show whether the node has made connections of its own.
+            masqueraded.count -= if masqueraded.row.is_partial { 0 } else { count };
             renamed.extend((count > 0).then(|| Line {
                 from: line.from.clone(),
                 count,

@@ -190,7 +190,7 @@ impl Record {
 
     /// Returns the key of the row to which a connection belongs.
     fn key(&self, share: Share, seen: &Sighting, outcome: Outcome, rule: Option<&str>) -> Key {
-        let &Sighting { side, port, host_port, is_ipv6, .. } = seen;
+        let &Sighting { side, port, host_port, is_masqueraded, is_ipv6, .. } = seen;
         let rule = rule.and_then(|text| text.get(..text.floor_char_boundary(MAX_RULE)));
         let with = |other| Key {
             side,
@@ -198,6 +198,7 @@ impl Record {
             other,
             port,
             host_port,
+            is_masqueraded,
             is_ipv6,
             outcome,
             rule: rule.map(str::to_owned),

@@ -69,6 +69,8 @@ impl Places {
 pub struct Report {
     /// The seconds that it covers; `None` if the node records nothing.
     pub(crate) covers: Option<u32>,
+    /// Whether the node has not counted during a part of them.
+    pub(crate) has_paused: bool,
     /// The keys, each with its count and age.
     pub(crate) rows: Vec<(Key, u64, u32)>,
     pub(crate) workloads: Vec<Workload>,
@@ -115,6 +117,7 @@ impl Record {
         for ((why, account), tally) in
             self.omissions.iter().filter(|(_, tally)| tally.last >= start)
         {
+            report.has_paused |= *why == Omission::Pause;
             let word = if matches!(account, Some(Account::To(_))) { "to" } else { "from" };
             let whose = account.and_then(|account| visible(account.workload()));
             let whose =
@@ -129,7 +132,7 @@ fn describe(why: Omission, count: u64, whose: &str) -> String {
     let full = "because there are too many different ones";
     match why {
         Omission::Pause if count < 120 => format!("has no record of {count} s before a restart"),
-Omission::Pause => format!("has no record of {} min before a restart", count.div_ceil(60)),
+        Omission::Pause => format!("has no record of {} min before a restart", count.div_ceil(60)),
         Omission::Unreported => "may lack short connections, because they came too fast, or net.netfilter.nf_conntrack_events is 0".to_owned(),
         Omission::Answered => format!("left out up to {count} answered connections{whose}, {full}"),
         Omission::Failed => format!("left out up to {count} unanswered or denied connections{whose}, {full}"),

@@ -29,6 +29,8 @@ pub(crate) struct Row {
     /// Whether the peer is a Pod, and that node may speak for its namespace too.
     pub(crate) vouches_for_peer: bool,
     pub(crate) count: u64,
+    /// Whether the count lacks a part of the period.
+    pub(crate) is_partial: bool,
     pub(crate) age: u32,
 }
 

@@ -108,6 +108,7 @@ impl Survey {
                 peer,
                 vouches_for_peer,
                 count: count.min(1 << 40),
+                is_partial: report.has_paused,
                 age,
             })
         }));

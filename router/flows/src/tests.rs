@@ -27,6 +27,7 @@ fn pod(text: &str) -> Pod {
 
 const WEB: &str = "shop/web app=web";
 const DB: &str = "shop/db app=db";
+const H1: &str = "192.0.2.201";
 const SCANNER: &str = "lab/scanner app=scanner";
 
 fn sighting(side: Side, from: &str, to: &str, port: u16) -> Sighting {
@@ -39,6 +40,7 @@ fn sighting(side: Side, from: &str, to: &str, port: u16) -> Sighting {
         other,
         port: port_of(Protocol::Tcp, port),
         host_port: None,
+        is_masqueraded: false,
         is_ipv6: false,
     }
 }
@@ -95,9 +97,10 @@ impl Mesh {
         let mut survey =
             Survey::new(self.cluster(""), vec!["10.32.0.0/12".parse().unwrap()], asker.clone());
         for ((record, node), rights) in self.records.iter_mut().zip(["h1", "h2"]).zip(reporters) {
+            let places =
+                Places { nodes: [(H1.parse().unwrap(), "h1".into())].into(), ..Places::default() };
             let sent =
-                serde_json::to_vec(&record.report(seconds, asker, &Places::default(), self.now))
-                    .unwrap();
+                serde_json::to_vec(&record.report(seconds, asker, &places, self.now)).unwrap();
             assert!(sent.len() < 4 << 20);
             survey.add(node, node, &rights, serde_json::from_slice(&sent).unwrap());
         }
@@ -142,6 +145,20 @@ fn each_connection_counts_once() {
     let expected =
         ["80/tcp answered 3", "80/tcp denied 2", "80/tcp unanswered 1", "81/tcp denied 1"];
     assert_eq!(lines(&mesh.survey().list()), expected.map(|end| format!("shop/web shop/db {end}")));
+}
+
+#[test]
+fn node_stands_for_a_pod_only_where_it_has_masqueraded() {
+    for (is_masqueraded, pause, expected) in [(true, 0, 1), (false, 0, 2), (true, 60, 2)] {
+        let mut mesh = Mesh::new();
+        let sent = Sighting { is_masqueraded, ..sighting(Side::Egress, WEB, DB, 80) };
+        mesh.records[0].add(&sent, Answered, None, true, mesh.now);
+        (mesh.records[1], mesh.now) = Record::open(Some(mesh.records[1].save(mesh.now, 0)), pause);
+        mesh.connect(H1, DB, 80, Answered);
+        let all = ["shop/web", "node h1 (192.0.2.201)"]
+            .map(|from| format!("{from} shop/db 80/tcp answered 1"));
+        assert_eq!(lines(&mesh.survey().list()), all[..expected]);
+    }
 }
 
 #[test]

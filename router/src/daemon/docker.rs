@@ -144,6 +144,7 @@ impl weft_docker::Host for DockerHost {
                     destination: pod.ip(),
                     port,
                     host_port: None,
+                    is_masqueraded: false,
                 },
                 denial.map(ToString::to_string),
             );

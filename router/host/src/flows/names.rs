@@ -23,6 +23,8 @@ pub struct Ends {
     pub port: Port,
     /// The port before DNAT, if there was any.
     pub host_port: Option<u16>,
+    /// Whether SNAT follows.
+    pub is_masqueraded: bool,
 }
 
 /// Pods by their addresses, each with its workload once that was needed.
@@ -70,6 +72,7 @@ impl Names {
                 other: self.party(other),
                 port: ends.port,
                 host_port: ends.host_port.filter(|_| side == Side::Ingress),
+                is_masqueraded: ends.is_masqueraded && side == Side::Egress,
                 is_ipv6: own.is_ipv6(),
             })
         })

@@ -218,6 +218,7 @@ impl Tracker {
             destination: source,
             port: Port { port: source_port, ..port },
             host_port: None,
+            is_masqueraded: false,
         };
         let is_known = |names: &Names| {
             names
@@ -234,7 +235,14 @@ impl Tracker {
         let ends = if is_reversed {
             reverse
         } else {
-            Ends { source, source_port, destination, port, host_port }
+            Ends {
+                source,
+                source_port,
+                destination,
+                port,
+                host_port,
+                is_masqueraded: flow.answered != source,
+            }
         };
         let fate = || {
             if flow.is_answered() || is_reversed && !lacks_start {

@@ -128,6 +128,7 @@ fn denied_connection(message: &[u8], logged: &DroppedPacket) -> Option<flows::En
         source_port,
         destination: logged.destination.parse().ok()?,
         host_port: None,
+        is_masqueraded: false,
         port,
     })
 }
