@@ -47,7 +47,11 @@ impl Pod {
             .flatten()
             .expect("a free port");
         let client = self.netns.run(|| TcpStream::connect_timeout(&server.local_addr()?, PATIENCE));
-        [client.flatten().expect("a connection"), server.accept().expect("its other end").0]
+        let ends =
+            [client.flatten().expect("a connection"), server.accept().expect("its other end").0];
+        // A child process of another thread may hold the listener for a moment longer.
+        Socket::from(server).shutdown(std::net::Shutdown::Both).expect("it listens");
+        ends
     }
 
     /// Sends SYNs until they are answered, or the socket is dropped.
