@@ -186,6 +186,17 @@ fn scan_hides_no_flow_of_another_pod() {
 }
 
 #[test]
+fn denied_stream_hides_no_other_denial_of_its_pod() {
+    let lab = Lab::pair("flowstream", &[]);
+    let [db, web] = ["x/db", "x/web"].map(|name| Pod::new(&lab, 1, name));
+    web.connect(&db, 79);
+    apply(&lab, &policy("db", CLOSED), 1);
+    web.send(&db, [80; 1000].into_iter().chain([81]));
+    let all = ["x/web x/db 80/udp denied 1", "x/web x/db 81/udp denied 1"];
+    assert_eq!(await_flows(&lab, 1, "--port udp", &all).coverage.gaps, [""; 0]);
+}
+
+#[test]
 fn limited_member_sees_only_the_flows_of_its_namespaces() {
     let mesh = Locked::new("flowlock", 2);
     let lab = &mesh.lab;

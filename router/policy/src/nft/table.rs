@@ -240,7 +240,8 @@ impl<R: fmt::Display + PartialEq> Table<R> {
 impl<R: From<String>> Table<R> {
     /// Lets each chain `drop_REASON` log some of its packets to [`LOG_GROUP`], with the reason as prefix.
     ///
-    /// Denials have a limit for each source, so that a scan hides no other Pod's.
+    /// Denials have a limit for each source, so that a scan hides no other Pod's. A connection is logged once in 10 s, so that a
+    /// stream does not use up that limit.
     #[must_use]
     pub fn with_drop_log(mut self) -> Self {
         let limit = format!("limit rate 20/second burst {LOG_BURST} packets");
@@ -251,16 +252,24 @@ impl<R: From<String>> Table<R> {
                 rules.insert(0, format!("{limit} {log}").into());
                 continue;
             }
-            for (ip, kind) in [("ip6", "ipv6_addr"), ("ip", "ipv4_addr")] {
-                let kind = format!(
-                    "type {kind}; size 4096; flags dynamic,timeout; timeout 10s; gc-interval 1m"
-                );
-                self.sets.insert(format!("logged_{ip}"), Set { kind, elements: BTreeMap::new() });
+            for (ip, address) in [("ip6", "ipv6_addr"), ("ip", "ipv4_addr")] {
+                let ends =
+                    format!("{address} . inet_service . {address} . inet_service . inet_proto");
+                for (set, key) in [("logged", address), ("repeated", &ends)] {
+                    let kind = format!(
+                        "type {key}; size 4096; flags dynamic,timeout; timeout 10s; gc-interval 1m"
+                    );
+                    self.sets
+                        .insert(format!("{set}_{ip}"), Set { kind, elements: BTreeMap::new() });
+                }
+                let ends = format!("{ip} saddr . th sport . {ip} daddr . th dport . meta l4proto");
                 let of_all = format!("limit rate 200/second burst {TOTAL_LOG_BURST} packets");
-                rules.insert(
-                    0,
-                    format!("update @logged_{ip} {{ {ip} saddr {limit} }} {of_all} {log}").into(),
+                let limits = format!("update @logged_{ip} {{ {ip} saddr {limit} }} {of_all}");
+                // A full set ends the rule, so this one is written last.
+                let rule = format!(
+                    "{ends} != @repeated_{ip} {limits} {log} add @repeated_{ip} {{ {ends} }}"
                 );
+                rules.insert(0, rule.into());
             }
         }
         self

@@ -327,7 +327,7 @@ fn every_drop_is_logged_and_counted_for_its_policies() {
                 (&*last.to_string(), logs.len()),
                 ("counter drop", if reason == "untracked" { 1 } else { 2 })
             );
-            assert!(logs.iter().all(|rule| rule.to_string().ends_with(&log)), "{logs:?}");
+            assert!(logs.iter().all(|rule| rule.to_string().contains(&log)), "{logs:?}");
         }
     }
     drops.sort();
