@@ -247,6 +247,17 @@ fn successor_at_an_address_inherits_no_flow() {
             );
         }
     }
+    // Only a listing on h2 finds the old flows there. It also renews the age of this connection.
+    open.push(Pod::new(&lab, 2, "x/near").connect(&db, 83));
+    let last_seen = || {
+        let list = await_flows(&lab, 2, "--port 83", &["x/near x/db 83/tcp answered 1"]);
+        list.coverage.covers_s.saturating_sub(list.flows[0].age_s)
+    };
+    let opened = last_seen();
+    eventually("a listing", 4 * PATIENCE, || {
+        (last_seen() > opened + 2).then_some(()).ok_or("none yet".to_owned())
+    });
+    await_flows(&lab, 1, "--port 81", &["x/one x/db 81/tcp answered 2"]);
 }
 
 #[test]
@@ -263,12 +274,13 @@ fn connection_to_a_port_of_another_host_is_listed_once_and_stays_allowed() {
     let call =
         || ["10.99.0.2", inside.split('/').next().unwrap()].map(|host| connect(&web.netns, host));
     call();
+    connect(&web.netns, "10.99.0.2");
     connect(&open(&lab.namespace(1)), "10.99.0.2");
     await_flows(
         &lab,
         1,
         "",
-        &["x/web x/db 80/tcp answered 2", "node h1 (10.99.0.1) x/db 80/tcp answered 1"],
+        &["x/web x/db 80/tcp answered 3", "node h1 (10.99.0.1) x/db 80/tcp answered 1"],
     );
     apply(&lab, &lab.weft_ok(1, &["policy", "suggest", "x"], ""), 3);
     lab.settle(1);
