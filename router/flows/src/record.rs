@@ -62,6 +62,8 @@ pub struct Record {
 /// A record on the disk.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Saved {
+    /// Whether the recording went on afterwards. If such a record is opened, the daemon has crashed.
+    pub is_interim: bool,
     /// The moment of saving, on the record's clock and in seconds since the Unix epoch.
     time: Time,
     unix_time: u64,
@@ -96,7 +98,7 @@ impl Record {
             omissions: saved.omissions.into_iter().collect(),
             ..Self::default()
         };
-        if pause > SHORT_PAUSE {
+        if pause > SHORT_PAUSE || saved.is_interim {
             record.count_omission(Omission::Pause, None, pause, now);
         }
         record.expire(now);
@@ -107,6 +109,7 @@ impl Record {
     pub fn save(&mut self, now: Time, unix_time: u64) -> Saved {
         self.has_news = false;
         Saved {
+            is_interim: false,
             time: now,
             unix_time,
             began: self.began,

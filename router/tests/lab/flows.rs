@@ -160,6 +160,12 @@ fn record_outlasts_restarts_and_names_its_gaps() {
     lab.launch(2, &["h1"]);
     await_flows(&lab, 1, "", &["x/web x/db 80/tcp answered 3", "x/web x/db 81/tcp answered 1"]);
 
+    let file = lab.dir().join("h1/data/flows");
+    eventually("the first saving", PATIENCE, || file.metadata().map_err(|error| error.to_string()));
+    lab.ok(["kill", "1", "-9"]);
+    lab.launch(1, &[]);
+    await_text("h1: has no record of", || format!("{:?}", read(&lab, 1, "")));
+
     lab.ok(["kill", "1"]);
     let suggestion = lab.weft_ok(2, &["policy", "suggest", "x"], "");
     assert!(suggestion.contains("# the record is incomplete: h1: did not answer"), "{suggestion}");

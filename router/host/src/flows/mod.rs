@@ -31,7 +31,7 @@ const IDLE: u16 = 1000;
 const LISTING_INTERVAL: Duration = Duration::from_secs(600);
 const LISTING_REST: u32 = 50;
 
-/// The least time before the record is saved for the first time, and again.
+/// The least time before new rows are saved for the first time, and again.
 const FIRST_SAVING: Duration = Duration::from_secs(30);
 const SAVING_INTERVAL: Duration = Duration::from_secs(3600);
 
@@ -57,7 +57,7 @@ fn unix_time() -> u64 {
 }
 
 impl Recorder {
-    /// Continues a saved record, or begins one. `save` gets it at long intervals, and only if it has new rows.
+    /// Continues a saved record, or begins one. `save` gets it at once, and then at long intervals if it has new rows.
     ///
     /// # Errors
     /// The kernel refuses the socket or the thread.
@@ -87,6 +87,14 @@ impl Recorder {
     }
 
     fn run(&self, stop: BorrowedFd<'_>, save: impl Fn(Saved)) {
+        let save = || {
+            let mut saved = self.saved();
+            saved.is_interim = true;
+            save(saved);
+            weft_netio::heap::trim();
+        };
+        // From here on, a crash shows as a gap.
+        save();
         let (mut listed, mut saving) = (Instant::now(), Instant::now() + FIRST_SAVING);
         while self.events.wait(stop, IDLE) {
             std::thread::sleep(GATHERING);
@@ -99,8 +107,7 @@ impl Recorder {
             }
             if has_news && Instant::now() >= saving {
                 saving = Instant::now() + SAVING_INTERVAL;
-                save(self.saved());
-                weft_netio::heap::trim();
+                save();
             }
         }
     }
