@@ -45,7 +45,7 @@ def presence(_: Hosts) -> None:
         ip route add broadcast {marker} dev pod table local proto kernel scope link metric 3
         ip route add anycast {marker} dev weft table local proto kernel scope link metric 4294967295
         nft 'table inet t {{ chain published {{ ip daddr set {marker} fib daddr type anycast {restore} return; {restore}; counter; }};
-            chain c {{ type nat hook output priority 0; jump published; }}; }}'
+            chain c {{ type nat hook output priority 0; ip daddr 192.0.2.1 jump published; }}; }}'
         ping -c 1 192.0.2.1; ip link delete pod; ping -c 1 192.0.2.1; nft list ruleset"""
     if "counter packets 1 " not in (said := run("unshare", "-n", "sh", "-ec", script)):
         raise Failed(said)
