@@ -1,8 +1,8 @@
-"""throughput, latency, processor time and memory of Weft and other encrypted overlay networks
+"""throughput, latency, processor time and memory of Weft and other overlay networks
 
-Each system runs between two network namespaces that are connected by a veth pair. Weft runs between two Pods, with 100
-policies in force. tinc is Debian's package, and the other systems are built from their newest releases. If Go cannot build
-Nebula, set WEFT_BENCH_NEBULA to a directory with nebula and nebula-cert.
+Each system runs between two Pods, whose hosts exchange single packets through a switch, as on a cable. Weft has 100 policies
+in force. The other systems are built from their newest releases. If Go cannot build Nebula, set WEFT_BENCH_NEBULA to a
+directory with nebula and nebula-cert.
 """
 
 import argparse
@@ -17,49 +17,38 @@ from pathlib import Path
 import databases
 import services
 import systems
+import wires
 from lab import TICKS, Ends, Failed, Lab, answers, build, gbps, inside, iperf, machine_busy, percent_busy, percentile, run, say, wait_until
 from policies import TABLE_POLICIES, apply, policies
 from report import Measure, Report
 
-# The rate of the measurement `paced`, in thousands of 64-byte datagrams per second. All systems can reach it.
-PACED_KPPS = 40
-PING_INTERVAL = 0.002
+TCP_SECONDS, SECONDS, IDLE_SECONDS = 2, 1, 20
+# TCP first gets a second to find the rate of the line.
+LINE_SECONDS = 3
+PINGS, PING_INTERVAL = 300, 0.002
 
 THROUGHPUT = {
     "tcp": Measure("TCP, 1 stream", "Gbit/s", 2, "more"),
-    "tcp4": Measure("4 streams", "Gbit/s", 2, "more"),
-    "reverse": Measure("reverse", "Gbit/s", 2, "more"),
-    "both": Measure("both ways at once", "Gbit/s", 2, "more"),
+    "tcp4": Measure("TCP, 4 streams", "Gbit/s", 2, "more"),
     "udp64": Measure("UDP 64 B, overload", "kpps", 0, "more"),
-    "paced": Measure(f"UDP 64 B, {PACED_KPPS} kpps", "% lost", 3),
-    "udp1200": Measure("UDP 1,200 B, overload", "Gbit/s", 2, "more"),
 }
-SERVICES = {
-    "requests": Measure("requests on one connection", "1,000/s", 1, "more"),
-    "connections": Measure("short connections", "1,000/s", 1, "more"),
-}
-# The measurements of databases, by the name of their figures.
-QUERIES = {
-    **{f"redis{count}": f"Redis, {count}" for count in databases.REDIS_CLIENTS},
-    **{f"postgres{count}": f"PostgreSQL, {count}" for count in databases.POSTGRES_CLIENTS},
-}
-QUERY_RATES = {key: Measure(name, "1,000/s", 1, "more") for key, name in QUERIES.items()}
-QUERY_TIMES = {f"{key}_p99": Measure(f"{name}, p99", "µs") for key, name in QUERIES.items()}
-# The measurements that are repeated while other programs use all processors.
-BUSY = {f"busy_{key}": measure._replace(name=f"busy: {measure.name}") for key, measure in {
-    "tcp": THROUGHPUT["tcp"], "udp64": THROUGHPUT["udp64"], "ping": Measure("ping, median", "µs"), **SERVICES}.items()}
 COST = {
     "ping": Measure("ping, median", "µs"),
-    "ping_p99": Measure("ping, p99", "µs"),
     "loaded_p99": Measure("ping beside a stream, p99", "µs"),
     "cpu": Measure("CPU, machine", "s/GB", 2),
     "daemon_cpu": Measure("CPU, daemons", "s/GB", 2),
     "memory": Measure("memory of a daemon", "MiB", 1),
 }
-MEASURES = ("tcp", "tcp4", "reverse", "both", "udp64", "paced", "udp1200", "ping", "loaded", *SERVICES, "redis", "postgres", "busy", "idle", "relay")
-# The measurements and systems on which the main ratios depend. They get more rounds.
-MAIN_MEASURES = ("tcp", "udp64", "ping", "loaded", "redis", "postgres")
-MAIN_SYSTEMS = ("flannel", "wggopods", "nebulapods", "weft", "weftvxlan", "baseline", "baselinevxlan")
+SERVICES = {
+    **{f"redis{count}": Measure(f"Redis, {count}", "1,000/s", 1, "more") for count in databases.REDIS_CLIENTS},
+    "connections": Measure("short connections", "1,000/s", 1, "more"),
+}
+LINE = {"line_tcp": Measure("line: TCP", "Mbit/s", 1, "more"), "line_udp64": Measure("line: UDP 64 B", "kpps", 1, "more")}
+BUSY = {"busy_tcp": Measure("busy: TCP", "Gbit/s", 2, "more"), "busy_udp64": Measure("busy: UDP 64 B", "kpps", 0, "more")}
+MEASURES = ("tcp", "udp64", "ping", "redis", "tcp4", "loaded", "connections", "line", "busy", "relay", "idle")
+# These measurements are only for Weft's encrypted path and its nearest rival.
+CLOSE_UP = ("tcp4", "loaded", "connections", "line", "busy")
+RIVALS = ("nebula", "weft", "baseline")
 
 
 def flags(parser, number):
@@ -71,9 +60,8 @@ def flags(parser, number):
             return text.split(",")
         return parse
 
-    parser.add_argument("--quick", action="store_true", help="runs one short round, which takes a few minutes instead of most of an hour. The results are less accurate")
-    parser.add_argument("--rounds", type=number(1, 99), help="number of rounds (default: 3, or 1 with --quick). The results are medians over all rounds")
-    parser.add_argument("--main-rounds", type=number(1, 99), metavar="N", help="number of rounds for the main ratios, if it is greater (default: 10, or that of --rounds)")
+    parser.add_argument("--rounds", type=number(1, 99), default=10, help="number of rounds, of about 80 s each (default: 10). The results are medians over all rounds")
+    parser.add_argument("--quick", action="store_const", const=1, dest="rounds", help="runs one round. The results are less accurate")
     parser.add_argument("--only", type=names(systems.SYSTEMS), metavar="NAME,..", default=list(systems.SYSTEMS), help="measures only these systems: " + " ".join(systems.SYSTEMS))
     parser.add_argument("--baseline", type=Path, metavar="DIR", help="also measures another build of Weft, whose programs are in DIR, and compares the two")
     parser.add_argument("--measures", type=names(MEASURES), metavar="M,..", default=MEASURES, help="runs only these measurements: " + " ".join(MEASURES))
@@ -84,23 +72,31 @@ def flags(parser, number):
 class Bench:
     """Measures the running systems, and collects the results of all rounds."""
 
-    def __init__(self, quick, folder, stack):
-        self.tcp_seconds, self.seconds, self.pings, self.idle_seconds = (1, 1, 250, 10) if quick else (5, 3, 1000, 20)
+    def __init__(self, folder):
         self.folder = folder
-        self.database = functools.cache(lambda: databases.Postgres(stack))
-        self.results = collections.defaultdict(list)
+        # The value of each round, by system and figure.
+        self.results = collections.defaultdict(dict)
         self.errors = collections.Counter()
 
-    def measure(self, measure, system, running):
+    def measure(self, turn, measure, system, *target):
         """Runs one measurement of a system. A missing result does not end the benchmark."""
         try:
-            for figure, value in getattr(self, measure)(running).items():
-                self.results[system, figure].append(value)
+            for figure, value in getattr(self, measure)(*target).items():
+                self.results[system, figure][turn] = value
         except (Failed, KeyError, ZeroDivisionError) as error:
             say(f"  {system}, {measure}: {error}")
             self.errors[f"{systems.SYSTEMS[system][1]}, {measure}: {error}"] += 1
 
-    def tcp(self, running):
+    def values(self, system, figure):
+        return list(self.results.get((system, figure), {}).values())
+
+    def ratio(self, one, other):
+        """Returns the median of the rounds' ratios of two results, because the speed of the machine changes between rounds."""
+        one, other = (self.results.get(key, {}) for key in (one, other))
+        ratios = [value / other[turn] for turn, value in one.items() if other.get(turn)]
+        return statistics.median(ratios) if ratios else None
+
+    def tcp(self, running, _hosts):
         """Measures one TCP stream, with its processor time and memory. It runs longer than the others, so that these are accurate."""
         def daemon_ticks():
             # The second field is the command in parentheses and may contain spaces.
@@ -108,7 +104,7 @@ class Bench:
             return sum(int(each[11]) + int(each[12]) for each in fields)
 
         machine, daemons = machine_busy(), daemon_ticks()
-        end = iperf(running.ends, self.tcp_seconds)
+        end = iperf(running.ends, TCP_SECONDS)
         machine, daemons = machine_busy() - machine, daemon_ticks() - daemons
         gigabytes = end["sum_received"]["bytes"] / 1e9
         figures = {"tcp": gbps(end), "cpu": machine / TICKS / gigabytes}
@@ -117,69 +113,41 @@ class Bench:
             figures["memory"] = max(int(run("ps", "-o", "rss=", "-p", pid)) for pid in running.daemons) / 1024
         return figures
 
-    def tcp4(self, running):
-        return {"tcp4": gbps(iperf(running.ends, self.seconds, "--parallel", 4))}
+    def tcp4(self, running, _hosts):
+        return {"tcp4": gbps(iperf(running.ends, SECONDS, "--parallel", 4))}
 
-    def reverse(self, running):
-        return {"reverse": gbps(iperf(running.ends, self.seconds, "--reverse"))}
+    def udp64(self, running, _hosts):
+        return {"udp64": datagrams(running.ends)}
 
-    def both(self, running):
-        end = iperf(running.ends, self.seconds, "--bidir")
-        return {"both": gbps(end) + end["sum_received_bidir_reverse"]["bits_per_second"] / 1e9}
+    def ping(self, running, _hosts):
+        return {"ping": statistics.median(round_trips(running.ends))}
 
-    def udp64(self, running):
-        """Sends 64-byte datagrams as fast as possible, and measures the number that arrives."""
-        received = iperf(running.ends, self.seconds, "--udp", "--length", 64, "--bitrate", 0)["sum_received"]
-        return {"udp64": received["bytes"] / 64 / received["seconds"] / 1000}
-
-    def udp1200(self, running):
-        """Does the same with large datagrams, which no system has to fragment."""
-        return {"udp1200": gbps(iperf(running.ends, self.seconds, "--udp", "--length", 1200, "--bitrate", 0))}
-
-    def paced(self, running):
-        """Measures the loss of 64-byte datagrams at a fixed rate."""
-        end = iperf(running.ends, self.seconds, "--udp", "--length", 64, "--bitrate", f"{PACED_KPPS * 64 * 8}k")
-        return {"paced": end["sum"]["lost_packets"] / end["sum"]["packets"] * 100, "sent": end["sum_sent"]["packets"] / end["sum_sent"]["seconds"] / 1000}
-
-    def round_trips(self, running):
-        """Returns the round-trip times of pings in microseconds."""
-        with inside(running.ends.a):
-            text = run("ping", "-n", "-i", PING_INTERVAL, "-c", self.pings, "-w", 20, running.ends.address)
-        times = [float(line.split("time=")[1].split()[0]) * 1000 for line in text.splitlines() if "time=" in line]
-        if len(times) < self.pings / 2:
-            raise Failed(f"only {len(times)} of {self.pings} pings were answered")
-        return times
-
-    def ping(self, running):
-        times = self.round_trips(running)
-        return {"ping": statistics.median(times), "ping_p99": percentile(times, 0.99)}
-
-    def loaded(self, running):
+    def loaded(self, running, _hosts):
         """Measures pings during a TCP stream."""
         with concurrent.futures.ThreadPoolExecutor() as pool:
-            stream = pool.submit(iperf, running.ends, int(self.pings * PING_INTERVAL) + 3)
+            stream = pool.submit(iperf, running.ends, 2)
             # TCP needs the first part of a second for its slow start.
-            time.sleep(1)
-            times = self.round_trips(running)
+            time.sleep(0.7)
+            times = round_trips(running.ends)
             stream.result()
         return {"loaded_p99": percentile(times, 0.99)}
 
-    def requests(self, running):
-        return {"requests": services.requests(running.ends, self.seconds, self.folder, is_kept=True) / 1000}
+    def connections(self, running, _hosts):
+        return {"connections": services.connections(running.ends, SECONDS, self.folder) / 1000}
 
-    def connections(self, running):
-        return {"connections": services.requests(running.ends, self.seconds, self.folder, is_kept=False) / 1000}
+    def redis(self, running, _hosts):
+        return {f"redis{count}": rate / 1000 for count, rate in databases.redis(running.ends).items()}
 
-    def redis(self, running):
-        return query_figures("redis", databases.redis(running.ends, self.seconds))
+    def line(self, running, hosts):
+        """Measures a slow line. Datagrams wait for no reply, so they do without its delay, which could not keep up with them."""
+        with wires.shaped(hosts):
+            figures = {"line_udp64": datagrams(running.ends, TCP_SECONDS)}
+        with wires.long_line(hosts):
+            return figures | {"line_tcp": gbps(iperf(running.ends, LINE_SECONDS, "--omit", 1)) * 1000}
 
-    def postgres(self, running):
-        return query_figures("postgres", self.database().measure(running.ends, self.seconds))
-
-    def busy(self, running):
+    def busy(self, running, _hosts):
         with services.busy_machine():
-            figures = {key: getattr(self, key.removeprefix("busy_"))(running) for key in BUSY}
-        return {key: all[key.removeprefix("busy_")] for key, all in figures.items()}
+            return {"busy_tcp": gbps(iperf(running.ends, SECONDS)), "busy_udp64": datagrams(running.ends)}
 
     def idle(self, pids):
         """Measures the processor time of the busiest idle node, as a percentage of one processor."""
@@ -188,18 +156,28 @@ class Bench:
             return sum(int(task.read_text(encoding="ascii").split()[0]) for task in Path(f"/proc/{pid}/task").glob("*/schedstat"))
 
         before = [running(pid) for pid in pids]
-        time.sleep(self.idle_seconds)
-        return {"idle": max(running(pid) - earlier for pid, earlier in zip(pids, before)) / 1e7 / self.idle_seconds}
+        time.sleep(IDLE_SECONDS)
+        return {"idle": max(running(pid) - earlier for pid, earlier in zip(pids, before)) / 1e7 / IDLE_SECONDS}
 
     def relay(self, paths):
         """Measures TCP through a relay, and for comparison TCP without one."""
-        return {name: gbps(iperf(ends, self.tcp_seconds)) for name, ends in paths.items()}
+        return {name: gbps(iperf(ends, TCP_SECONDS)) for name, ends in paths.items()}
 
 
-def query_figures(name: str, results: dict[int, databases.Result]) -> dict[str, float]:
-    """Returns the figures of a database, from its results for each number of connections."""
-    rates = {f"{name}{count}": result.rate / 1000 for count, result in results.items()}
-    return rates | {f"{name}{count}_p99": result.p99 for count, result in results.items()}
+def datagrams(ends, seconds=SECONDS):
+    """Sends 64-byte datagrams as fast as possible, and returns the thousands that arrive each second."""
+    received = iperf(ends, seconds, "--udp", "--length", 64, "--bitrate", 0)["sum_received"]
+    return received["bytes"] / 64 / received["seconds"] / 1000
+
+
+def round_trips(ends):
+    """Returns the round-trip times of pings in microseconds."""
+    with inside(ends.a):
+        text = run("ping", "-n", "-i", PING_INTERVAL, "-c", PINGS, "-w", 20, ends.address)
+    times = [float(line.split("time=")[1].split()[0]) * 1000 for line in text.splitlines() if "time=" in line]
+    if len(times) < PINGS / 2:
+        raise Failed(f"only {len(times)} of {PINGS} pings were answered")
+    return times
 
 
 def start_idle(lab):
@@ -213,6 +191,7 @@ def start_idle(lab):
 
 def start_relay(lab, folder):
     """Starts three hosts in a line, so that h2 relays between h1 and h3. Returns the direct and the relayed path."""
+    wires.cut_batches(lab)
     lab.start()
     lab.pod(1)
     apply(lab, folder, policies(TABLE_POLICIES), TABLE_POLICIES, (1, 2, 3))
@@ -223,20 +202,21 @@ def start_relay(lab, folder):
 
 
 def start_systems(stack, names, baseline, folder):
-    """Starts systems, and the build of Weft in `baseline` if there is one. Returns those that run, and why the others do not."""
+    """Starts systems, and the build of Weft in `baseline` if there is one. Returns those that run with their hosts, and why the others do not."""
     if baseline:
-        systems.SYSTEMS["baseline"] = (functools.partial(systems.weft, programs=baseline.resolve()), "weft, baseline", "weft")
-        if "weftvxlan" in names:
+        systems.SYSTEMS["baseline"] = (functools.partial(systems.weft, programs=baseline.resolve()), "baseline", "weft")
+        if "vxlan" in names:
             start = functools.partial(systems.weft_trusted, transport="vxlan", programs=baseline.resolve())
-            systems.SYSTEMS["baselinevxlan"] = (start, "weft, VXLAN, baseline", "weft")
+            systems.SYSTEMS["baselinevxlan"] = (start, "baseline, VXLAN", "weft")
     running, absent = {}, {}
     say("Starting")
     for name in filter([*names, "baseline", "baselinevxlan"].__contains__, systems.SYSTEMS):
         with contextlib.ExitStack() as attempt:
             try:
-                found = systems.SYSTEMS[name][0](attempt.enter_context(systems.Hosts(name, folder)))
+                hosts = attempt.enter_context(wires.Cabled(name, folder))
+                found = systems.SYSTEMS[name][0](hosts)
                 wait_until(20, "no ping succeeded within 20 s", answers, found.ends)
-                running[name] = found
+                running[name] = found, hosts
                 stack.push(attempt.pop_all())
                 say(f"  {systems.SYSTEMS[name][1]} {found.version}")
             except Failed as error:
@@ -248,102 +228,79 @@ def start_systems(stack, names, baseline, folder):
 
 
 def bench(given, folder):
-    rounds = given.rounds or (1 if given.quick else 3)
-    main_rounds = max(rounds, given.main_rounds or (rounds if given.quick or given.rounds else 10))
     if not given.no_install:
         systems.install()
     build(folder)
-    busy = percent_busy()
+    busy, measured = percent_busy(), Bench(folder)
     with contextlib.ExitStack() as stack:
-        measured = Bench(given.quick, folder, stack)
         running, absent = start_systems(stack, given.only, given.baseline, folder)
-        extra = {}
-        if "weft" in running and "idle" in given.measures:
-            extra["idle"] = start_idle(stack.enter_context(Lab("idle", 3)))
-        if "weft" in running and "relay" in given.measures:
-            extra["relay"] = start_relay(stack.enter_context(Lab("relay", 3, "line")), folder)
-        for turn in range(1, main_rounds + 1):
+        has_weft = "weft" in running
+        relay = start_relay(stack.enter_context(Lab("relay", 3, "line")), folder) if has_weft and "relay" in given.measures else None
+        idle = start_idle(stack.enter_context(Lab("idle", 3))) if has_weft and "idle" in given.measures else None
+        for turn in range(1, given.rounds + 1):
             begun = time.monotonic()
             # Each measurement is run for all systems before the next one starts, so that results to compare are measured
-            # within a minute or two.
-            for measure in MEASURES[:-2]:
-                if measure in given.measures and (turn <= rounds or measure in MAIN_MEASURES):
-                    for name, system in running.items():
-                        if turn <= rounds or name in MAIN_SYSTEMS:
-                            measured.measure(measure, name, system)
-            for measure, target in extra.items():
-                measured.measure(measure, "weft", target)
-            say(f"  round {turn} of {main_rounds} took {time.monotonic() - begun:.0f} s")
-    return page(measured, running, absent, busy, (rounds, main_rounds), (folder / "bin/weft").stat().st_mtime)
+            # within seconds. The order alternates, so that no system always follows the same one.
+            for measure in filter(given.measures.__contains__, MEASURES[:-2]):
+                for name in list(running)[::1 if turn % 2 else -1]:
+                    if measure not in CLOSE_UP or name in RIVALS:
+                        measured.measure(turn, measure, name, *running[name])
+            if relay:
+                measured.measure(turn, "relay", "weft", relay)
+            say(f"  round {turn} of {given.rounds} took {time.monotonic() - begun:.0f} s")
+        if idle:
+            measured.measure(1, "idle", "weft", idle)
+    return page(measured, running, absent, busy, given.rounds, (folder / "bin/weft").stat().st_mtime)
 
 
 def page(measured, running, absent, busy, rounds, built):
     """Creates the report."""
-    results = measured.results
     own = Path("/proc/sys/net/ipv4/tcp_congestion_control").read_text(encoding="ascii").strip()
     report = Report(
         "dataplane", "Performance of the data plane",
-        f"TCP with one stream ran {measured.tcp_seconds} s, other throughput {measured.seconds} s, and there were {measured.pings} pings at 2 ms, in "
-        f"{rounds[0]} interleaved rounds. Weft, encrypted and with VXLAN, any baseline, Flannel's layout and the peers between Pods had {rounds[1]} rounds "
-        "for one stream, 64-byte datagrams, pings and databases, as had the relay and the idle daemon. Daemons, load generator and both ends share the processors. Differences under 20 % are not significant.",
+        f"Each of {rounds} interleaved rounds had {TCP_SECONDS} s of one TCP stream, about {SECONDS} s of each other load, and {PINGS} pings at 2 ms. Daemons, "
+        "load generator, switch and both ends share the processors. Differences under 20 % are not significant, except on the slow line.",
         busy, built=time.strftime("%Y-%m-%dT%H:%MZ", time.gmtime(built)), iperf3=run("iperf3", "--version").split()[1], congestion_control=own,
     )
 
-    def table(title, measures, about, plot):
-        present = {key: measure for key, measure in measures.items() if any(figure == key for _, figure in results)}
-        rows = [([systems.SYSTEMS[name][1]], [results.get((name, key), []) for key in present], systems.SYSTEMS[name][2]) for name in running]
-        if present:
-            report.table(title, ["system"], list(present.values()), rows, about, [measures[key].name for key in plot])
+    def present(measures):
+        return {key: measure for key, measure in measures.items() if any(figure == key for _, figure in measured.results)}
 
-    table("Results", THROUGHPUT, "Medians, with the minimum and maximum of all rounds in parentheses.", ("tcp", "tcp4", "udp64", "udp1200"))
-    table("", COST, "", ("cpu", "ping", "ping_p99", "loaded_p99"))
-    table("Services", SERVICES, f"wrk fetches two bytes from nginx, on one connection, or on a new one each time with {services.PARALLEL} at once.", tuple(SERVICES))
-    table("Databases", QUERY_RATES, "`redis-benchmark` sends GET, and `pgbench` a prepared SELECT of one row. The number is that of the connections.", ("redis8", "postgres8"))
-    table("", QUERY_TIMES, "", ())
+    def table(title, measures, about, plot):
+        keys = present(measures)
+        rows = [([systems.SYSTEMS[name][1]], [measured.values(name, key) for key in keys], systems.SYSTEMS[name][2]) for name in running]
+        if keys:
+            report.table(title, ["system"], list(keys.values()), [row for row in rows if any(row[1])], about, [measures[key].name for key in plot])
+
+    table("Results", THROUGHPUT, "Medians, with the minimum and maximum of all rounds in parentheses.", ("tcp", "udp64"))
+    table("", COST, "", ("cpu", "ping"))
+    table("Databases", SERVICES, "`redis-benchmark` sends GET on this number of connections. For short connections, wrk fetches two bytes from nginx on a "
+          f"new one each time, {services.PARALLEL} at once.", ("redis8", "redis50"))
+    table("On a slow line", LINE, f"The switch has `{wires.LINE}` in each direction. TCP also has a round trip of {wires.LINE_ROUND_TRIP * 1000:.0f} ms, and runs for "
+          f"{LINE_SECONDS} s after a first second that does not count.", ())
     table("On a busy machine", BUSY, f"{services.SPINNERS} other processes for each processor compute all the time.", ())
 
-    def median(system, figure):
-        values = results.get((system, figure))
-        return statistics.median(values) if values else None
-
-    def ratio(system, figure, base):
-        """Returns the ratio of a system's median to that of another one, over the rounds that both had."""
-        both = list(zip(results.get((system, figure), ()), results.get((base, figure), ())))
-        value, other = map(statistics.median, zip(*both)) if both else (None, None)
-        return value / other if other else None
-
-    every = {**THROUGHPUT, **SERVICES, **QUERY_RATES, **COST, **BUSY}
-    compared = [key for key in ("tcp", "udp64", "ping", *SERVICES, *QUERY_RATES, *BUSY) if median("weft", key) is not None]
-    pairs = [*(("weft", other) for other in ("nebulapods", "nebula", "wggopods", "wggo", "baseline")), ("weftvxlan", "flannel"), ("weftroutes", "flannel"), ("weftvxlan", "baselinevxlan"),
-             *((other, "weft") for other in ("weftordinary", "weftone", "weftboth"))]
+    compared = {key: measure for key, measure in present(THROUGHPUT | COST | SERVICES | LINE | BUSY).items() if "cpu" not in key}
+    pairs = [*(("weft", other) for other in ("nebula", "wireguard", "baseline")), ("vxlan", "flannel"), ("routes", "flannel"), ("vxlan", "baselinevxlan")]
+    pairs = [pair for pair in pairs if set(pair) <= set(running)]
     report.table(
-        "Ratios", ["system", "divided by"], [Measure(every[key].name, digits=2) for key in compared],
-        [([systems.SYSTEMS[name][1] for name in pair], [ratio(pair[0], key, pair[1]) for key in compared]) for pair in pairs if set(pair) <= set(running)],
-        "For ping, less is better.",
+        "Ratios", [""], [Measure(" / ".join(systems.SYSTEMS[name][1] for name in pair), digits=2) for pair in pairs],
+        [([measure.name], [measured.ratio((one, key), (other, key)) for one, other in pairs]) for key, measure in compared.items()],
+        "Medians of the rounds' ratios. For pings and memory, less is better.",
     )
+    report.figure("TCP through one relay / direct", measured.ratio(("weft", "relayed"), ("weft", "direct")))
+    report.figure("idle CPU of a daemon, 3 nodes", next(iter(measured.values("weft", "idle")), None), "%", 3)
 
-    def to_itself(figure, base="tcp"):
-        """Compares only the rounds in which both were measured, because the speed of the machine changes."""
-        ratios = [other / one for one, other in zip(results.get(("weft", base), ()), results.get(("weft", figure), ())) if one]
-        return statistics.median(ratios) if ratios else None
-
-    report.figure("TCP, 4 streams / 1 stream", to_itself("tcp4"))
-    report.figure("TCP, reverse / forward", to_itself("reverse"))
-    report.figure("TCP through one relay / direct", to_itself("relayed", "direct"))
-    report.figure("idle CPU of a daemon, 3 nodes", median("weft", "idle"), "%", 3)
-
-    sent = median("weft", "sent")
-    if sent is not None and sent < 0.97 * PACED_KPPS:
-        report.note(f"Through Weft, the sender of {PACED_KPPS} kpps reached only {sent:.1f} kpps.")
     report.note("## Systems")
     report.note("\n".join([
-        *(f"- {systems.SYSTEMS[name][1]}: {system.version}" for name, system in running.items()),
+        *(f"- {systems.SYSTEMS[name][1]}: {system.version}" for name, (system, _) in running.items()),
         *(f"- {systems.SYSTEMS[name][1]}: absent, {reason}" for name, reason in absent.items()),
         *(f"- missing result: {error} (rounds: {count})" for error, count in measured.errors.items()),
     ]))
     report.note(
-        "Each system runs between two network namespaces that are connected by a veth pair (MTU 1500), with its default settings except for addresses and "
-        f"keys. Nebula has its offloads, buffers of 8 MiB and an MTU of 1420. Pods of other systems are behind a bridge, and all hosts with Pods masquerade. Weft runs between two Pods, through veth, bridge and TAP on either side. It has {TABLE_POLICIES} policies in force, one of which selects and "
+        "The hosts are network namespaces at a bridge (MTU 1500). Each cuts its batches into single packets, and joins those that it receives, on the same "
+        "processors as all else; `scripts/lib/bench/wires.py` has the settings. Each overlay runs between two Pods behind bridges, on hosts that masquerade, with its default "
+        f"settings except for addresses and keys. Nebula has its offloads, buffers of 8 MiB and an MTU of 1420. Only Weft has policies: {TABLE_POLICIES}, one of which selects and "
         "allows these Pods. The processor time is that of the run with one TCP stream, for both ends together, per GB (10^9 bytes) received: from `/proc/stat` "
         "for the whole machine and from `/proc/PID/stat` for the daemons. The memory is the resident size of the larger daemon after this run. In the overload "
         "tests, the sender sends as fast as possible, and the result is the throughput at the receiver.",

@@ -4,18 +4,11 @@ Bytes are counted in both directions, from the IP header on. All idle meshes run
 """
 
 import argparse
-import collections
 import contextlib
-import fcntl
-import os
-import random
 import re
-import select
 import statistics
-import struct
-import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 import systems
@@ -26,16 +19,15 @@ from lab import (
     Lab,
     answers,
     build,
-    inside,
     iperf,
     percent_busy,
     percentile,
-    run,
     say,
     start,
     wait_until,
 )
 from report import Measure, Report
+from wires import delayed, shell
 
 NODES = 20
 # The time for the first rounds of gossip and hole punching, in seconds.
@@ -45,52 +37,14 @@ LINE = "tbf rate 256kbit burst 3000 limit 32k"
 UPLINK_RATE = "250kbit"
 # A twentieth of what the line can carry in five seconds, in both directions.
 QUIET_BYTES = 16_000
-# linux/if_tun.h: TUNSETIFF, and IFF_TAP with IFF_NO_PI.
-SET_INTERFACE, TAP = 0x400454CA, 0x1002
 
 
 def flags(parser: argparse.ArgumentParser, number: Callable[[int, int], Callable[[str], int]]) -> None:
     parser.add_argument("--seconds", type=number(10, 86400), default=360, help="time for which idle bytes are counted (default: 360)")
 
 
-def shell(namespace: str, script: str) -> str:
-    with inside(namespace):
-        return str(run("sh", "-ec", script))
-
-
 def router(lab: Lab, host: int) -> str:
     return f"weft-{lab.tag}-r{host}"
-
-
-@contextlib.contextmanager
-def delayed(lab: Lab, host: int, seconds: float, loss: float = 0) -> Iterator[None]:
-    """Delays the packets of a host in each direction, and loses a share of them. This works on kernels without netem."""
-    switch, taps, done = f"weft-{lab.tag}-net", [], threading.Event()
-    with inside(switch):
-        for name in (b"near", b"far"):
-            taps.append(os.open("/dev/net/tun", os.O_RDWR))
-            fcntl.ioctl(taps[-1], SET_INTERFACE, struct.pack("16sH", name, TAP))
-    shell(switch, f"ip link add line up type bridge; ip link set h{host} master line; ip link set near up master line; ip link set far up master underlay")
-
-    def carry() -> None:
-        waiting: collections.deque[tuple[float, int, bytes]] = collections.deque()
-        while not done.is_set():
-            for tap in select.select(taps, [], [], max(0, waiting[0][0] - time.monotonic()) if waiting else 0.2)[0]:
-                packet = os.read(tap, 65536)
-                if random.random() >= loss:
-                    waiting.append((time.monotonic() + seconds, sum(taps) - tap, packet))
-            while waiting and waiting[0][0] <= time.monotonic():
-                os.write(*waiting.popleft()[1:])
-
-    thread = threading.Thread(target=carry)
-    thread.start()
-    try:
-        yield
-    finally:
-        done.set()
-        thread.join()
-        for tap in taps:
-            os.close(tap)
 
 
 def launch(lab: Lab, hosts: range) -> None:

@@ -21,8 +21,9 @@ from lab import (
     start,
     wait_until,
 )
-from links import router, shell
+from links import router
 from report import Report
+from wires import shell
 
 
 class Worker(NamedTuple):

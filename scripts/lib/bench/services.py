@@ -16,16 +16,16 @@ PARALLEL = 8
 SPINNERS = 4
 
 
-def requests(ends: Ends, seconds: int, folder: Path, is_kept: bool) -> float:
-    """Returns the number of HTTP requests per second, on one connection that is kept or on many short ones."""
+def connections(ends: Ends, seconds: int, folder: Path) -> float:
+    """Returns the number of HTTP requests per second, each on a new connection."""
     settings = folder / "nginx.conf"
     settings.write_text(
         f"daemon off; master_process off; pid {folder}/nginx.pid; events {{}} "
-        f"http {{ access_log off; keepalive_requests 1000000; server {{ listen {PORT}; return 200 ok; }} }}", encoding="utf-8")
+        f"http {{ access_log off; server {{ listen {PORT}; return 200 ok; }} }}", encoding="utf-8")
     server = start(ends.b, "nginx", "-e", "stderr", "-c", settings)
     try:
         wait_until(5, "nginx does not listen", listens, ends.b, PORT)
-        options = ["--connections", "1"] if is_kept else ["--connections", str(PARALLEL), "--header", "Connection: close"]
+        options = ["--connections", str(PARALLEL), "--header", "Connection: close"]
         with inside(ends.a):
             text = run("wrk", "--threads", 1, "--duration", seconds, *options, f"http://{ends.address}:{PORT}/")
     finally:

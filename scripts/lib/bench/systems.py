@@ -15,15 +15,13 @@ from policies import TABLE_POLICIES, apply, policies
 
 CACHE = Path(os.environ.get("WEFT_BENCH_CACHE") or Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "weft-bench")
 # The programs, and the Debian packages that contain them.
-PACKAGES = {"wg": "wireguard-tools", "tincd": "tinc", "wrk": "wrk", "nginx": "nginx-light", "redis-server": "redis-server", "pg_createcluster": "postgresql"}
+PACKAGES = {"wg": "wireguard-tools", "wrk": "wrk", "nginx": "nginx-light", "redis-server": "redis-server"}
 # The directory with the programs nebula and nebula-cert.
 NEBULA = Path(os.environ.get("WEFT_BENCH_NEBULA") or CACHE / "bin")
-# The programs that are built from source. Debian has no package for vpncloud. It is only measured, and is no dependency
-# of Weft.
+# The programs that are built from source.
 SOURCES = {
     CACHE / "bin/wireguard": ["go", "install", "golang.zx2c4.com/wireguard@latest"],
     **{NEBULA / name: ["go", "install", f"github.com/slackhq/nebula/cmd/{name}@latest"] for name in ("nebula", "nebula-cert")},
-    CACHE / "vpncloud/bin/vpncloud": ["cargo", "install", "--quiet", "--locked", "--root", CACHE / "vpncloud", "--version", "2.3.0", "vpncloud"],
 }
 # The first two bytes of the addresses of Pods, for other encrypted systems.
 PEER_PODS = "10.89"
@@ -63,12 +61,8 @@ def program(name):
     return path
 
 
-def debian_version(package):
-    return run("dpkg-query", "--show", "--showformat", "${Version}", package)
-
-
 class Hosts(Lab):
-    """Two hosts that are connected by a veth pair instead of the lab's switch, so that the results do not include a bridge on the underlay."""
+    """Two hosts that are connected by a veth pair instead of the lab's switch."""
 
     def __init__(self, name, folder):
         super().__init__(name, 2)
@@ -132,15 +126,8 @@ def pods(hosts, network, mtu):
     return Ends(hosts.namespace(1, "a"), hosts.namespace(2, "a"), f"{network}.2.2")
 
 
-def veth(hosts):
+def bare(hosts):
     return Running(hosts.ends("10.99.0"), os.uname().release)
-
-
-def vxlan(hosts):
-    for host in (1, 2):
-        hosts.ip(host, f"link add vx0 type vxlan id 42 dev eth0 dstport 4789 local 10.99.0.{host} remote 10.99.0.{3 - host}")
-        hosts.interface(host, "vx0", "10.80.0")
-    return Running(hosts.ends("10.80.0"), os.uname().release)
 
 
 def flannel(hosts):
@@ -157,23 +144,6 @@ def flannel(hosts):
         run("bridge", "-n", hosts.namespace(host), "fdb", "append", macs[other], "dev", "flannel.1", "dst", f"10.99.0.{other}")
         hosts.ip(host, f"route add 10.87.{other}.0/24 via 10.86.{other}.{other} dev flannel.1 onlink")
     return Running(ends, os.uname().release)
-
-
-def bridged(hosts):
-    """Builds Weft's layout for VXLAN by hand: on each host a bridge with a Pod and a VXLAN device. No packet passes netfilter, so this is the limit of the layout."""
-    for host in (1, 2):
-        pod = hosts.namespace(host, "a")
-        run("ip", "netns", "add", pod)
-        for command in (
-            "link add br0 up type bridge", f"link add vx0 up master br0 type vxlan id 42 dev eth0 dstport 4789 remote 10.99.0.{3 - host} nolearning",
-            f"link add vetha up master br0 type veth peer name eth0 netns {pod}",
-        ):
-            hosts.ip(host, command)
-        for command in (f"address add 10.88.0.{host}/24 dev eth0", "link set eth0 mtu 1450 up"):
-            run("ip", "-n", pod, *command.split())
-        with inside(hosts.namespace(host)):
-            run("sysctl", "-qwe", "net.bridge.bridge-nf-call-iptables=0")
-    return Running(Ends(hosts.namespace(1, "a"), hosts.namespace(2, "a"), "10.88.0.2"), os.uname().release)
 
 
 def wireguard(hosts, binary, network):
@@ -213,23 +183,6 @@ def wireguard_current(hosts, has_pods=False):
     return Running(pods(hosts, PEER_PODS, 1420) if has_pods else hosts.ends("10.81.0"), f"{run(binary, '--version').split()[1]} ({built[0].split(' ')[-1]} {module})", tuple(pids))
 
 
-def tinc(hosts):
-    tincd = program("tincd")
-    for host in (1, 2):
-        folder = hosts.folder / str(host)
-        (folder / "hosts").mkdir(parents=True)
-        connect = "ConnectTo = h1\n" if host == 2 else ""
-        (folder / "tinc.conf").write_text(f"Name = h{host}\nMode = switch\nDeviceType = tap\nInterface = tinc0\nAddressFamily = ipv4\n{connect}", encoding="ascii")
-        (folder / f"hosts/h{host}").write_text(f"Address = 10.99.0.{host}\n", encoding="ascii")
-        run(tincd, f"--config={folder}", "--generate-keys=2048", stdin=subprocess.DEVNULL)
-    for host in (1, 2):
-        shutil.copy(hosts.folder / f"{3 - host}/hosts/h{3 - host}", hosts.folder / f"{host}/hosts")
-    pids = tuple(hosts.daemon(host, tincd, f"--config={hosts.folder}/{host}", f"--pidfile={hosts.folder}/{host}/pid", "--no-detach") for host in (1, 2))
-    for host in (1, 2):
-        hosts.interface(host, "tinc0", "10.83.0")
-    return Running(hosts.ends("10.83.0"), debian_version("tinc"), pids)
-
-
 def nebula(hosts, behind_nat=False, has_pods=False):
     """Starts Nebula with its offloads, large buffers, and the largest MTU that fits."""
     binary, certificates, folder, pids = program(str(NEBULA / "nebula")), program(str(NEBULA / "nebula-cert")), hosts.folder, []
@@ -254,18 +207,6 @@ firewall:
     return Running(pods(hosts, PEER_PODS, 1420) if has_pods else hosts.ends("10.84.0"), run(binary, "-version").split()[-1], tuple(pids))
 
 
-def vpncloud(hosts):
-    built = CACHE / "vpncloud/bin/vpncloud"
-    binary, pids = program(str(built) if built.exists() else "vpncloud"), []
-    for host in (1, 2):
-        pids.append(hosts.daemon(
-            host, binary, *"--type tap --mode switch --device vpncloud0 --listen 3210 --no-port-forwarding --password bench --algorithm aes256".split(),
-            "--peer", f"10.99.0.{3 - host}:3210"))
-        # If vpncloud is built with a current compiler, its flag --ip sets a wrong address.
-        hosts.interface(host, "vpncloud0", "10.85.0")
-    return Running(hosts.ends("10.85.0"), f"{run(binary, '--version').split()[1]}, AES-256", tuple(pids))
-
-
 def weft(hosts, *flags, programs=None):
     """Starts a daemon and a Pod on each host, with policies in force. `programs` is the directory of another build."""
     if programs:
@@ -281,10 +222,6 @@ def weft(hosts, *flags, programs=None):
     return Running(ends, version, (hosts.pid(1), hosts.pid(2)))
 
 
-def weft_chacha(hosts):
-    return weft(hosts, "--cipher", "chacha20-poly1305")
-
-
 def weft_trusted(hosts, transport, programs=None):
     """Starts Weft on a trusted network, and waits until it uses this kernel path."""
     def is_used():
@@ -298,21 +235,11 @@ def weft_trusted(hosts, transport, programs=None):
 
 # The systems in the order of all tables and plots, with their labels and kinds. References have no encryption.
 SYSTEMS = {
-    "veth": (veth, "raw veth", "reference"),
-    "vxlan": (vxlan, "kernel VXLAN", "reference"),
-    "bridged": (bridged, "Pods on VXLAN, no rules", "reference"),
+    "hosts": (bare, "hosts, no overlay", "reference"),
     "flannel": (flannel, "Flannel's layout, VXLAN", "reference"),
-    "wggo": (wireguard_current, "wireguard-go, hosts", "peer"),
-    "wggopods": (functools.partial(wireguard_current, has_pods=True), "wireguard-go, Pods", "peer"),
-    "nebula": (nebula, "Nebula, hosts", "peer"),
-    "nebulapods": (functools.partial(nebula, has_pods=True), "Nebula, Pods", "peer"),
-    "tinc": (tinc, "tinc, hosts", "peer"),
-    "vpncloud": (vpncloud, "vpncloud, hosts", "peer"),
-    "weft": (weft, "weft", "weft"),
-    "weftchacha": (weft_chacha, "weft, ChaCha20-Poly1305", "weft"),
-    "weftordinary": (lambda hosts: weft(hosts, "--realtime", "off"), "weft, realtime off", "weft"),
-    "weftone": (lambda hosts: weft(hosts, "--workers", "1"), "weft, 1 worker", "weft"),
-    "weftboth": (lambda hosts: weft(hosts, "--realtime", "off", "--workers", "1"), "weft, realtime off, 1 worker", "weft"),
-    "weftvxlan": (functools.partial(weft_trusted, transport="vxlan"), "weft, VXLAN", "weft"),
-    "weftroutes": (functools.partial(weft_trusted, transport="route"), "weft, plain routes", "weft"),
+    "wireguard": (functools.partial(wireguard_current, has_pods=True), "wireguard-go", "peer"),
+    "nebula": (functools.partial(nebula, has_pods=True), "Nebula", "peer"),
+    "weft": (weft, "Weft", "weft"),
+    "vxlan": (functools.partial(weft_trusted, transport="vxlan"), "Weft, VXLAN", "weft"),
+    "routes": (functools.partial(weft_trusted, transport="route"), "Weft, plain routes", "weft"),
 }

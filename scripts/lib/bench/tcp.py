@@ -8,8 +8,9 @@ from pathlib import Path
 
 from failover import longest_pauses
 from lab import Ends, Lab, build, gbps, iperf, percent_busy, say, wait_until
-from links import delayed, shell, upload
+from links import upload
 from report import Measure, Report
+from wires import delayed, shell
 
 LINE = "tbf rate 20mbit burst 6000 latency 50ms"
 ONE_WAY_SECONDS, LOSS = 0.02, 0.01
