@@ -5,12 +5,10 @@ use std::fmt;
 use zeroize::Zeroizing;
 
 use crate::Suite;
-use crate::cpu::AesUnit;
 use crate::packet::TAG_LEN;
 
 mod aws_lc;
 mod portable;
-mod ring;
 
 /// The length of a key in bytes, for every suite.
 pub const KEY_LEN: usize = 32;
@@ -18,7 +16,7 @@ pub const KEY_LEN: usize = 32;
 /// The length of a nonce in bytes, for every suite.
 pub const NONCE_LEN: usize = 12;
 
-/// Whether the C libraries implement ChaCha20-Poly1305 in assembly on this architecture.
+/// Whether the C library implements ChaCha20-Poly1305 in assembly on this architecture.
 const HAS_ASSEMBLY: bool = cfg!(any(target_arch = "x86_64", target_arch = "aarch64"));
 
 /// An AEAD with its key.
@@ -52,42 +50,26 @@ pub(crate) fn with_key(suite: Suite, key: &Zeroizing<[u8; KEY_LEN]>) -> Box<dyn 
 
 /// A library that implements suites. All libraries produce the same bytes; they differ in speed and supported CPUs.
 ///
-/// [`SessionKeys`](crate::SessionKeys) uses [`Self::for_suite`]. The other backends exist for benchmarks, and for tests
+/// [`SessionKeys`](crate::SessionKeys) uses [`Self::for_suite`]. The other backend exists for benchmarks, and for tests
 /// that compare them with each other.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Backend {
     /// `chacha20poly1305`: pure Rust for any CPU, and the reference implementation. It has no AES-256-GCM.
     Portable,
-    /// `ring`: assembly for x86-64, AArch64 and 32-bit Arm.
-    Ring,
     /// `aws-lc-rs`: assembly for x86-64 and AArch64.
     AwsLc,
 }
 
 impl Backend {
     /// All backends.
-    pub const ALL: [Self; 3] = [Self::Portable, Self::Ring, Self::AwsLc];
+    pub const ALL: [Self; 2] = [Self::Portable, Self::AwsLc];
 
-    /// Returns the backend that sealers and openers of `suite` use on this CPU. It never changes while the process
-    /// runs.
-    ///
-    /// The preference is fixed, after the measurements in `docs/dev/decisions/0004-aead-backends.md`. There is no benchmark
-    /// at start, because two starts on one machine could then choose differently.
-    pub fn for_suite(suite: Suite) -> Self {
-        Self::choose(suite, AesUnit::detect())
-    }
-
-    const fn choose(suite: Suite, aes: AesUnit) -> Self {
-        match (suite, aes) {
-            // With assembly, all backends are equally fast, and `aws-lc-rs` erases its keys.
-            (Suite::ChaCha20Poly1305, _) if HAS_ASSEMBLY => Self::AwsLc,
-            (Suite::ChaCha20Poly1305, _) => Self::Portable,
-            // The only case in which `aws-lc-rs` is slower: it has no AVX2 code for VAES.
-            (Suite::Aes256Gcm, AesUnit::Wide256) => Self::Ring,
-            (Suite::Aes256Gcm, AesUnit::Software | AesUnit::Single | AesUnit::Wide512) => {
-                Self::AwsLc
-            }
+    /// Returns the backend that sealers and openers of `suite` use (`docs/dev/decisions/0004-aead-backends.md`).
+    pub const fn for_suite(suite: Suite) -> Self {
+        match suite {
+            Suite::ChaCha20Poly1305 if !HAS_ASSEMBLY => Self::Portable,
+            Suite::ChaCha20Poly1305 | Suite::Aes256Gcm => Self::AwsLc,
         }
     }
 
@@ -98,7 +80,6 @@ impl Backend {
                 Box::new(portable::ChaCha20Poly1305::new(key))
             }
             (Self::Portable, Suite::Aes256Gcm) => return None,
-            (Self::Ring, suite) => Box::new(ring::Key::new(suite, key)),
             (Self::AwsLc, suite) => Box::new(aws_lc::Key::new(suite, key)),
         })
     }
@@ -109,7 +90,6 @@ impl fmt::Display for Backend {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Portable => "chacha20poly1305",
-            Self::Ring => "ring",
             Self::AwsLc => "aws-lc-rs",
         })
     }

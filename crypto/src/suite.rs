@@ -7,7 +7,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::cpu::AesUnit;
+use crate::cpu::has_aes;
 
 /// A cipher suite for data packets.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -126,7 +126,7 @@ impl SuitePolicy {
     /// In every measurement of `docs/dev/decisions/0004-aead-backends.md`, AES-256-GCM was the faster suite on CPUs with
     /// instructions for AES, and the slower one on others.
     pub fn offer(self) -> Offer {
-        self.offer_on(AesUnit::detect() > AesUnit::Software)
+        self.offer_on(has_aes())
     }
 
     /// Returns the offer of a CPU on which AES-256-GCM is (`fast_aes`) or is not the faster suite.

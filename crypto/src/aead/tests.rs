@@ -121,7 +121,8 @@ fn backends_produce_identical_ciphertext() {
     let key = Zeroizing::new(std::array::from_fn(|i| u8::try_from(i).unwrap()));
     for suite in SUITES {
         let backends = backends(suite, &key);
-        assert!(backends.len() > 1);
+        // AES-256-GCM has one backend, which must open what it has sealed.
+        assert_eq!(backends.len(), if suite == Suite::Aes256Gcm { 1 } else { 2 });
         for len in lengths.clone() {
             let (nonce, aad) = (nonce(u64::try_from(len).unwrap() << 40 | 5), [7; 16]);
             let at = len % 17;
@@ -196,25 +197,10 @@ fn wrong_key_or_suite_is_rejected() {
 }
 
 #[test]
-fn backend_preference_follows_measurements() {
-    use AesUnit::{Single, Software, Wide256, Wide512};
-    for unit in [Software, Single, Wide512] {
-        assert_eq!(Backend::choose(Suite::Aes256Gcm, unit), Backend::AwsLc);
-    }
-    assert_eq!(Backend::choose(Suite::Aes256Gcm, Wide256), Backend::Ring);
-    for unit in [Software, Single, Wide256, Wide512] {
-        let chosen = Backend::choose(Suite::ChaCha20Poly1305, unit);
-        assert_eq!(chosen, if HAS_ASSEMBLY { Backend::AwsLc } else { Backend::Portable });
-        for suite in SUITES {
-            let chosen = Backend::choose(suite, unit);
-            assert!(
-                chosen.with_key(suite, &Zeroizing::new([0; KEY_LEN])).is_some(),
-                "{chosen} {suite}"
-            );
-        }
-    }
+fn chosen_backend_implements_its_suite() {
     for suite in SUITES {
-        assert_eq!(Backend::for_suite(suite), Backend::choose(suite, AesUnit::detect()));
+        let key = Zeroizing::new([0; KEY_LEN]);
+        assert!(Backend::for_suite(suite).with_key(suite, &key).is_some(), "{suite}");
     }
 }
 
