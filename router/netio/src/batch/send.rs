@@ -31,7 +31,8 @@ pub struct Marks {
 /// Datagrams to send, each with its receiver.
 ///
 /// If the kernel splits messages ([`crate::udp::UdpOffload::gso`]), successive datagrams of equal
-/// length to one receiver become one message. The last of them may be shorter.
+/// length to one receiver and bucket become one message, whatever is sent to others between them.
+/// The last of them may be shorter. Only the datagrams of one receiver and bucket keep their order.
 #[derive(Debug)]
 pub struct SendBatch {
     bytes: Vec<u8>,
@@ -41,9 +42,20 @@ pub struct SendBatch {
     controls: [Controls; MAX_BATCH],
     batches: [GsoBatch; MAX_BATCH],
     len: usize,
+    /// The parts of `bytes`, in order. Invariant: each message has at least one.
+    pieces: [Piece; MAX_BATCH],
+    pieces_len: usize,
     local: SocketAddr,
     gso: bool,
     buckets: Buckets,
+}
+
+/// Datagrams of one message that are stored side by side.
+#[derive(Clone, Copy, Default, Debug)]
+struct Piece {
+    /// The position of the message.
+    message: usize,
+    bytes: usize,
 }
 
 /// Successive datagrams to one receiver, sent as one message.
@@ -56,12 +68,14 @@ struct GsoBatch {
     /// The length of each datagram except the last, which may be shorter.
     each: usize,
     count: usize,
+    /// The number of its pieces.
+    pieces: usize,
 }
 
 impl GsoBatch {
     /// Returns whether a datagram of `len` bytes can be appended.
-    fn accepts(&self, len: usize, to: SocketAddr) -> bool {
-        self.to == to
+    fn accepts(&self, len: usize, marks: Marks) -> bool {
+        self.marks == marks
             && (1..=self.each).contains(&len)
             && self.bytes == self.each * self.count
             && self.count < MAX_SEGMENTS
@@ -78,9 +92,17 @@ impl SendBatch {
             used: 0,
             names: [[0; NAME_LEN]; MAX_BATCH],
             controls: [Controls::EMPTY; MAX_BATCH],
-            batches: [GsoBatch { to: local, marks: Marks::default(), bytes: 0, each: 0, count: 0 };
-                MAX_BATCH],
+            batches: [GsoBatch {
+                to: local,
+                marks: Marks::default(),
+                bytes: 0,
+                each: 0,
+                count: 0,
+                pieces: 0,
+            }; MAX_BATCH],
             len: 0,
+            pieces: [Piece::default(); MAX_BATCH],
+            pieces_len: 0,
             local,
             gso,
             buckets: Buckets::ONE,
@@ -106,7 +128,7 @@ impl SendBatch {
     /// Returns the space for the next datagram of `len` bytes, with arbitrary content. Returns
     /// `None` if the batch has no room for it; then call [`SendBatch::send`] first.
     pub fn room(&mut self, len: usize) -> Option<&mut [u8]> {
-        if self.len == MAX_BATCH {
+        if self.pieces_len == MAX_BATCH {
             return None;
         }
         self.bytes.get_mut(self.used..)?.get_mut(..len)
@@ -123,12 +145,14 @@ impl SendBatch {
         if self.room(len).is_none() {
             return;
         }
-        let last = self.len.checked_sub(1).and_then(|last| self.batches.get_mut(last));
+        let batches = self.batches.get(..self.len).unwrap_or_default();
+        let last = batches
+            .iter()
+            .enumerate()
+            .rfind(|(_, it)| it.marks.bucket == marks.bucket && it.to == to);
         match last {
-            Some(batch) if self.gso && batch.marks == marks && batch.accepts(len, to) => {
-                batch.bytes += len;
-                batch.count += 1;
-                self.used += len;
+            Some((message, batch)) if self.gso && batch.accepts(len, marks) => {
+                self.append(len, message)
             }
             _ => self.begin(len, to, marks, len),
         }
@@ -148,34 +172,67 @@ impl SendBatch {
         let place = (self.names.get_mut(self.len), self.batches.get_mut(self.len));
         let (Some(name), Some(batch)) = place else { return };
         *name = encode(mapped_for(self.local, to));
-        *batch = GsoBatch { to, marks, bytes: len, each, count: 1 };
+        *batch = GsoBatch { to, marks, bytes: 0, each, count: 0, pieces: 0 };
         self.len += 1;
+        self.append(len, self.len - 1);
+    }
+
+    /// Adds a datagram to the message at this position.
+    fn append(&mut self, len: usize, message: usize) {
+        let Some(batch) = self.batches.get_mut(message) else { return };
+        let (earlier, free) = self.pieces.split_at_mut(self.pieces_len);
+        match (earlier.last_mut(), free.first_mut()) {
+            (Some(last), _) if last.message == message => last.bytes += len,
+            (_, Some(next)) => {
+                *next = Piece { message, bytes: len };
+                self.pieces_len += 1;
+                batch.pieces += 1;
+            }
+            (_, None) => return,
+        }
+        batch.bytes += len;
+        batch.count += 1;
         self.used += len;
     }
 
-    /// Sends all datagrams in order and empties the batch. Calls `failed` for each datagram that
+    /// Returns a vector for each piece, in the order of their messages.
+    fn vectors(&mut self) -> [libc::iovec; MAX_BATCH] {
+        let (mut iovecs, mut places, mut next) = ([EMPTY_IOVEC; MAX_BATCH], [0; MAX_BATCH], 0);
+        for (place, batch) in places.iter_mut().zip(&self.batches).take(self.len) {
+            *place = next;
+            next += batch.pieces;
+        }
+        let mut rest = self.bytes.as_mut_slice();
+        for piece in self.pieces.iter().take(self.pieces_len) {
+            if let Some(buffer) = rest.split_off_mut(..piece.bytes)
+                && let Some(place) = places.get_mut(piece.message)
+                && let Some(iovec) = iovecs.get_mut(*place)
+            {
+                *iovec =
+                    libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
+                *place += 1;
+            }
+        }
+        iovecs
+    }
+
+    /// Sends all datagrams and empties the batch. Calls `failed` for each datagram that
     /// could not be sent, and continues with the others.
     ///
     /// If the kernel refuses a GSO batch, its datagrams are sent one by one.
     pub fn send(&mut self, socket: &UdpSocket, mut failed: impl FnMut(io::Error)) {
-        let mut iovecs = [EMPTY_IOVEC; MAX_BATCH];
+        let mut iovecs = self.vectors();
         let mut messages = [EMPTY_MESSAGE; MAX_BATCH];
         let name_len = socklen(if self.local.is_ipv6() { NAME_LEN } else { NAME_LEN_V4 });
-        let mut rest = self.bytes.as_mut_slice();
+        let mut rest = iovecs.as_mut_slice();
         let batches = self.batches.get(..self.len).unwrap_or_default();
-        let parts = batches.iter().zip(&mut self.names).zip(&mut iovecs).zip(&mut self.controls);
-        for ((((batch, name), iovec), controls), message) in parts.zip(&mut messages) {
-            let Some((buffer, after)) = std::mem::take(&mut rest).split_at_mut_checked(batch.bytes)
-            else {
-                break;
-            };
-            rest = after;
-            iovec.iov_base = buffer.as_mut_ptr().cast();
-            iovec.iov_len = buffer.len();
+        let parts = batches.iter().zip(&mut self.names).zip(&mut self.controls);
+        for (((batch, name), controls), message) in parts.zip(&mut messages) {
+            let Some(vectors) = rest.split_off_mut(..batch.pieces) else { break };
             message.msg_hdr.msg_name = name.as_mut_ptr().cast();
             message.msg_hdr.msg_namelen = name_len;
-            message.msg_hdr.msg_iov = iovec;
-            message.msg_hdr.msg_iovlen = 1;
+            message.msg_hdr.msg_iov = vectors.as_mut_ptr();
+            message.msg_hdr.msg_iovlen = vectors.len();
             let Marks { bucket, tos, from } = batch.marks;
             controls.len = 0;
             self.buckets.mark(bucket, batch.to, controls);
@@ -204,12 +261,11 @@ impl SendBatch {
                 // The error belongs to the first message. It is reported, and sending continues
                 // after it.
                 Err(error) => {
-                    let first = rest.first_mut().zip(batches.first());
+                    let first = rest.first().zip(batches.first());
                     match first {
                         Some((message, batch)) if batch.count > 1 => {
-                            // SAFETY: as above; the vector belongs to the message and has
-                            // `batch.bytes` bytes.
-                            unsafe { send_singly(socket, message, batch, &mut failed) };
+                            // SAFETY: as above.
+                            unsafe { send_singly(socket, *message, batch, &mut failed) };
                         }
                         _ => failed(error),
                     }
@@ -219,43 +275,40 @@ impl SendBatch {
             rest = rest.split_at_mut(done).1;
             batches = batches.get(done..).unwrap_or_default();
         }
-        self.len = 0;
-        self.used = 0;
+        (self.len, self.pieces_len, self.used) = (0, 0, 0);
     }
 }
 
 /// Sends the datagrams of a GSO batch one by one.
 ///
 /// # Safety
-/// All pointers in `message` must be valid during the call, and its only vector must have
-/// `batch.bytes` bytes.
+/// All pointers in `message` must be valid during the call, and it must have `batch.pieces` vectors.
 unsafe fn send_singly(
     socket: &UdpSocket,
-    message: &mut libc::mmsghdr,
+    mut message: libc::mmsghdr,
     batch: &GsoBatch,
     failed: &mut impl FnMut(io::Error),
 ) {
+    // SAFETY: the caller guarantees this, and nothing changes the vectors during this call.
+    let pieces = unsafe { std::slice::from_raw_parts(message.msg_hdr.msg_iov, batch.pieces) };
     let controls = &mut message.msg_hdr.msg_controllen;
     *controls = controls.saturating_sub(SEGMENT_SIZE_LEN);
-    let iovec = message.msg_hdr.msg_iov;
-    // SAFETY: the message has one vector.
-    let base: *mut u8 = unsafe { (*iovec).iov_base }.cast();
-    let mut at = 0;
-    while at < batch.bytes {
-        let len = batch.each.clamp(1, batch.bytes - at);
-        // SAFETY: `at` is less than `batch.bytes`, the length of the buffer at `base`.
-        let start = unsafe { base.add(at) };
-        let one = libc::iovec { iov_base: start.cast(), iov_len: len };
-        // SAFETY: the message has one vector, and nothing else accesses it during this call.
-        unsafe { *iovec = one };
-        // SAFETY: the vector refers to `len` bytes within the buffer; the caller guarantees the
-        // rest.
-        match unsafe { send_messages(socket, std::slice::from_mut(message)) } {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Err(error) => failed(error),
-            Ok(_) => {}
+    for piece in pieces {
+        let mut at = 0;
+        while at < piece.iov_len {
+            let len = batch.each.clamp(1, piece.iov_len - at);
+            let mut one =
+                libc::iovec { iov_base: piece.iov_base.wrapping_byte_add(at), iov_len: len };
+            (message.msg_hdr.msg_iov, message.msg_hdr.msg_iovlen) = (&raw mut one, 1);
+            // SAFETY: the vector refers to `len` bytes within the piece; the caller guarantees the
+            // rest.
+            match unsafe { send_messages(socket, std::slice::from_mut(&mut message)) } {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                Err(error) => failed(error),
+                Ok(_) => {}
+            }
+            at += len;
         }
-        at += len;
     }
 }
 
@@ -313,20 +366,19 @@ mod tests {
     }
 
     #[test]
-    fn gso_batch_has_one_receiver_and_one_segment_length() {
-        let to: SocketAddr = "192.0.2.1:1".parse().unwrap();
-        let other = "192.0.2.2:1".parse().unwrap();
-        let batch = GsoBatch { to, marks: Marks::default(), bytes: 20, each: 10, count: 2 };
-        assert!(batch.accepts(10, to) && batch.accepts(1, to));
-        assert!(!batch.accepts(11, to) && !batch.accepts(0, to) && !batch.accepts(10, other));
+    fn gso_batch_has_one_set_of_marks_and_one_segment_length() {
+        let (to, marks) = ("192.0.2.1:1".parse().unwrap(), Marks::default());
+        let batch = GsoBatch { to, marks, bytes: 20, each: 10, count: 2, pieces: 1 };
+        assert!(batch.accepts(10, marks) && batch.accepts(1, marks));
+        assert!(!batch.accepts(11, marks) && !batch.accepts(0, marks));
+        assert!(!batch.accepts(10, Marks { tos: 1, ..marks }));
         assert!(
-            !GsoBatch { bytes: 19, ..batch }.accepts(9, to),
+            !GsoBatch { bytes: 19, ..batch }.accepts(9, marks),
             "a shorter datagram ends the batch"
         );
-        assert!(!GsoBatch { each: 0, bytes: 20, count: 1, ..batch }.accepts(10, to), "alone");
-        let many = GsoBatch { to, marks: Marks::default(), bytes: 64, each: 1, count: 64 };
-        assert!(!many.accepts(1, to));
-        let long = GsoBatch { to, marks: Marks::default(), bytes: 65_000, each: 32_500, count: 2 };
-        assert!(long.accepts(507, to) && !long.accepts(508, to));
+        assert!(!GsoBatch { each: 0, bytes: 20, count: 1, ..batch }.accepts(10, marks), "alone");
+        assert!(!GsoBatch { bytes: 64, each: 1, count: 64, ..batch }.accepts(1, marks));
+        let long = GsoBatch { bytes: 65_000, each: 32_500, ..batch };
+        assert!(long.accepts(507, marks) && !long.accepts(508, marks));
     }
 }

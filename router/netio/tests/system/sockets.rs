@@ -268,14 +268,39 @@ fn gso_batches_arrive_as_separate_datagrams() {
 }
 
 #[test]
+fn interleaved_datagrams_form_one_message_for_each_receiver_and_bucket() {
+    let [from, one, other] = [0; 3].map(|_| bind("127.0.0.1:0".parse().unwrap()).unwrap());
+    let receivers = [one, other];
+    assert!(receivers.iter().all(|to| enable_offload(&to.data[0]).gro));
+    let buckets = Buckets::new(&from.data[0], NonZeroU8::new(2).unwrap());
+    let mut send = SendBatch::new(4096, from.local, true).with_buckets(buckets);
+    for number in 0..40 {
+        // This one is too long for its message. The next one of its bucket must not overtake it.
+        let len = if number == 32 { 60 } else { 50 };
+        send.room(len).unwrap().fill(number);
+        let marks = Marks { bucket: number / 2 % 2, ..Marks::default() };
+        send.push_marked(len, receivers[usize::from(number % 2)].local, marks);
+    }
+    send.send(&from.data[0], |error| panic!("{error}"));
+    let every_fourth = |numbers: std::ops::Range<u8>| Vec::from_iter(numbers.step_by(4));
+    for (to, messages) in receivers.iter().zip([vec![0..32, 2..40, 32..40], vec![1..40, 3..40]]) {
+        let mut batch = RecvBatch::new(1, 4096);
+        for expected in messages {
+            receive_into(&mut batch, &to.data[0]);
+            let numbers = batch.datagrams().map(|(_, datagram)| datagram.unwrap()[49]);
+            assert_eq!(Vec::from_iter(numbers), every_fourth(expected));
+        }
+    }
+}
+
+#[test]
 fn refused_gso_batch_is_sent_one_by_one() {
     // There is no route to the address, so each datagram fails separately.
     let from = bind(ANY).unwrap();
-    let broadcast = "255.255.255.255:9".parse().unwrap();
     let mut send = SendBatch::new(4096, from.local, true);
-    for _ in 0..5 {
+    for port in [9, 9, 10, 9, 10] {
         send.room(100).unwrap();
-        send.push(100, broadcast);
+        send.push(100, (Ipv4Addr::BROADCAST, port).into());
     }
     let mut errors = 0;
     send.send(&from.data[0], |_| errors += 1);
