@@ -1,8 +1,9 @@
 //! Measures the load of a worker, and lets packets gather while that costs no throughput.
 //!
-//! A wake-up can cost more than the packets that cause it. So a busy worker tries what happens if it pauses whenever its queues are
-//! empty, as network cards do with their interrupts. Flows that wait for replies become slower, and then it stops. The rule compares
-//! rates and shares of time, so it suits any processor.
+//! A real-time worker interrupts the sender of each packet, and such a wake-up can cost more than the packet. So a busy one tries what
+//! happens if it pauses whenever its queues are empty, as network cards do with their interrupts. Flows that wait for replies become
+//! slower, and then it stops. The rule compares rates and shares of time, so it suits any processor. An ordinary worker never
+//! pauses: its packets gather while it waits for a processor.
 
 use std::time::{Duration, Instant};
 
@@ -114,7 +115,7 @@ impl Pacer {
     }
 
     /// Records a wake-up. Returns the load, if a measurement is due.
-    pub(super) fn handle_wake_up(&mut self, now: Instant) -> Option<Load> {
+    pub(super) fn handle_wake_up(&mut self, is_realtime: bool, now: Instant) -> Option<Load> {
         let slept = now.saturating_duration_since(std::mem::replace(&mut self.changed_at, now));
         if slept >= IDLE {
             *self = Self::new(now);
@@ -130,7 +131,11 @@ impl Pacer {
         // A pause that gathers fewer packets saves no wake-up.
         let is_frequent = u128::from(packets) * PAUSE.as_nanos() >= 2 * time.as_nanos();
         let was_pausing = self.is_pausing;
-        self.decide(u128::from(bytes) * 1_000_000 / time.as_micros(), is_frequent, is_busy);
+        self.decide(
+            u128::from(bytes) * 1_000_000 / time.as_micros(),
+            is_realtime && is_frequent,
+            is_busy,
+        );
         Some(match was_pausing && self.is_pausing || is_busy && could_gather && !was_pausing {
             false => Load::Light,
             true if bytes >= packets * BULK_LEN => Load::Bytes,
@@ -139,7 +144,7 @@ impl Pacer {
     }
 
     /// Starts and ends trials. `rate` is in bytes per second.
-    fn decide(&mut self, rate: u128, is_frequent: bool, is_busy: bool) {
+    fn decide(&mut self, rate: u128, may_pause: bool, is_busy: bool) {
         if let Some(before) = self.before_trial.take() {
             let (with, without) = if self.is_pausing { (rate, before) } else { (before, rate) };
             let pays = with * 100 >= without * KEPT_PERCENT && (self.is_pausing || is_busy);
@@ -147,7 +152,7 @@ impl Pacer {
             self.spacing =
                 if pays == self.is_pausing { 1 } else { MAX_SPACING.min(2 * self.spacing) };
             (self.is_pausing, self.until_trial) = (pays, self.spacing);
-        } else if !is_frequent || !self.is_pausing && !is_busy {
+        } else if !may_pause || !self.is_pausing && !is_busy {
             self.is_pausing = false;
         } else if self.until_trial > 1 {
             self.until_trial -= 1;
@@ -166,12 +171,13 @@ mod tests {
 
     /// Runs 1,000 periods of a flow, with and without pauses. Returns the number of those with pauses, and the last load.
     fn run(pacer: &mut Pacer, len: u64, without: Flow, with: Flow) -> (usize, Load) {
-        run_flows(pacer, 1, len, without, with)
+        run_flows(pacer, true, 1, len, without, with)
     }
 
-    /// Does the same for the flows with these bits.
+    /// Does the same with this priority, for the flows with these bits.
     fn run_flows(
         pacer: &mut Pacer,
+        is_realtime: bool,
         flows: u64,
         len: u64,
         without: Flow,
@@ -187,7 +193,7 @@ mod tests {
             for turn in 0..10 {
                 let woken = pacer.changed_at;
                 pacer.handle_sleep(woken + step * percent / 100);
-                let measured = pacer.handle_wake_up(woken + step);
+                let measured = pacer.handle_wake_up(is_realtime, woken + step);
                 assert_eq!(measured.is_some(), turn == 9);
                 load = measured.unwrap_or(load);
             }
@@ -220,7 +226,7 @@ mod tests {
     fn requests_on_many_connections_are_a_heavy_load_unless_they_are_rare() {
         let load = |flows, percent| {
             let mut pacer = Pacer::new(Instant::now());
-            run_flows(&mut pacer, flows, 64, (40, 1, percent), (20, 1, percent)).1
+            run_flows(&mut pacer, true, flows, 64, (40, 1, percent), (20, 1, percent)).1
         };
         assert_eq!([load(0b11, 30), load(0b111, 10)], [Load::Light; 2]);
         assert_eq!(load(0b111, 30), Load::Packets);
@@ -231,10 +237,18 @@ mod tests {
         let mut pacer = Pacer::new(Instant::now());
         run(&mut pacer, 64, (400, 1, 30), (800, 20, 10));
         pacer.add_batch(Traffic { packets: 20, bytes: 1280 }, 1);
-        assert_eq!(pacer.handle_wake_up(pacer.changed_at + IDLE / 2), None);
+        assert_eq!(pacer.handle_wake_up(true, pacer.changed_at + IDLE / 2), None);
         assert!(pacer.is_pausing());
-        assert_eq!(pacer.handle_wake_up(pacer.changed_at + IDLE), Some(Load::Light));
+        assert_eq!(pacer.handle_wake_up(true, pacer.changed_at + IDLE), Some(Load::Light));
         assert!(!pacer.is_pausing());
+    }
+
+    #[test]
+    fn pauses_end_with_real_time_priority() {
+        let (mut pacer, without, with) = (Pacer::new(Instant::now()), (400, 2, 30), (800, 20, 10));
+        assert!(run(&mut pacer, 64, without, with).0 > 950);
+        let (paused, load) = run_flows(&mut pacer, false, 1, 64, without, with);
+        assert!(paused <= 1 && load == Load::Packets, "{paused}, {load:?}");
     }
 
     #[test]

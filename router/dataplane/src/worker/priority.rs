@@ -120,6 +120,11 @@ impl Priority {
         }
     }
 
+    /// Returns whether the worker has real-time priority now.
+    pub(super) fn is_raised(&self) -> bool {
+        self.raised
+    }
+
     /// Returns whether the worker seems overloaded: its queues have not been empty for some time.
     pub(super) fn is_overloaded(&self) -> bool {
         self.busy >= OVERLOADED_AFTER

@@ -119,7 +119,7 @@ impl Worker {
 
     /// Adapts the scheduling after a wake-up.
     fn adapt(&mut self, now: Instant) {
-        let load = self.pacer.handle_wake_up(now);
+        let load = self.pacer.handle_wake_up(self.priority.is_raised(), now);
         self.priority.handle_wake_up(load, now);
         let is_light = load.map(|load| {
             let is_scattered = self.ingress.take_changes() > MAX_CHANGES;
