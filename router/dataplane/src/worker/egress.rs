@@ -20,14 +20,17 @@ use crate::relay::RelayHeader;
 use crate::too_big::{self, Notices};
 use crate::{Action, Counters, DropReason, PeerPath, Tables, classify, ecn, kernel_probe};
 
-/// The size of the send buffer, in bytes: enough for the packets of two GSO frames. The buffer is filled and read all
+/// The size of the send buffer, in bytes: enough for the packets of one more GSO frame. The buffer is filled and read all
 /// the time, so it should stay in a core's cache.
-const BATCH_LEN: usize = 2 * (MAX_SEALED + MAX_PACKETS * weft_forwarding::FRAME_OVERHEAD);
-/// The number of packets of one GSO frame for which `BATCH_LEN` has room. More packets only cost another system call.
+const BATCH_LEN: usize =
+    SEND_AT + MAX_SEALED + MAX_PACKETS * (MAX_HEADERS + weft_forwarding::FRAME_OVERHEAD);
+/// The number of packets of one GSO frame, and the length of their headers, for which `BATCH_LEN` has room. More only
+/// costs another system call.
 const MAX_PACKETS: usize = 64;
-/// The number of bytes after which packets are sent, although more frames may be waiting. The receiver can then start
-/// early.
-const SEND_AT: usize = 32 << 10;
+const MAX_HEADERS: usize = 100;
+/// The number of bytes after which packets are sent, although more frames may be waiting: two full GSO frames. The
+/// packets of one do not fit into one message, and its last few would otherwise need a message of their own.
+const SEND_AT: usize = 96 << 10;
 
 /// The length of the longest frame that this node creates: an ICMP error for a packet that is too long.
 const MAX_OWN_FRAME: usize = too_big::MAX_LEN;
