@@ -6,7 +6,9 @@ use std::io::IoSlice;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-use weft_crypto::{Identity, PeerName, ReceiverIndex, Role, SessionKeys, Suite};
+use weft_crypto::{
+    HEADER_LEN, Identity, PeerName, ReceiverIndex, Role, SessionKeys, Suite, TAG_LEN,
+};
 use weft_forwarding::Path;
 use weft_layout::mac_for;
 use weft_netio::tap::{TapOffload, VNET_HEADER_LEN};
@@ -14,7 +16,7 @@ use weft_netio::tap::{TapOffload, VNET_HEADER_LEN};
 use crate::groups::ReportQueue;
 use crate::offload::{GsoState, Joiner, gso_state, has_partial_checksum, split};
 use crate::too_big;
-use crate::worker::fuzzing::{PayloadReader, check, open_packet};
+use crate::worker::fuzzing::{PayloadReader, carried, check, open_packet};
 use crate::{Hop, PathSize, PeerPath, PeerSlot, RangeHop, RxSession, Tables, TablesSpec, classify};
 
 /// The receiver index of the only session in the tables of the targets.
@@ -88,7 +90,8 @@ pub fn datagrams(data: &[u8]) {
 pub fn payloads(data: &[u8]) {
     let tables = tables();
     let Some(session) = tables.sessions().first() else { return };
-    let mut payloads = strings(data);
+    let opened = |payload: Vec<u8>| [&[0; HEADER_LEN], &payload[..], &[0; TAG_LEN]].concat();
+    let mut payloads = Vec::from_iter(strings(data).into_iter().map(opened));
     let mut joiner = Joiner::new(ALL);
     let write = |joiner: &mut Joiner<'_>| {
         let mut whole = Vec::new();
@@ -140,7 +143,7 @@ fn segments_of(header: [u8; VNET_HEADER_LEN], frame: &[u8]) -> Option<Vec<Vec<u8
 }
 
 /// Handles a frame from the TAP with its virtio-net header. Pods control its contents. The frame is classified and
-/// split, and the resulting frames must pass the checks of the receiving node. An ICMP error for its sender must not
+/// split, and the resulting frames must reach the receiving node unchanged, and pass its checks. An ICMP error for its sender must not
 /// exceed the maximum length.
 pub fn bridge_frame(data: &[u8]) {
     let Some((header, frame)) = data.split_first_chunk::<VNET_HEADER_LEN>() else { return };
@@ -155,5 +158,6 @@ pub fn bridge_frame(data: &[u8]) {
         let (header, frame) =
             with_header.split_first_chunk().expect("segments_of() puts a header first");
         assert!(has_partial_checksum(*header, frame).is_ok(), "{with_header:02x?}");
+        assert_eq!(carried(*header, frame).as_ref(), Some(&with_header));
     }
 }

@@ -15,4 +15,7 @@ mod vnet;
 
 pub(crate) use join::{Joiner, Written};
 pub(crate) use split::split;
-pub(crate) use vnet::{GsoState, VnetHeader, complete_checksum, gso_state, has_partial_checksum};
+pub(crate) use vnet::{
+    COMPLETE, GsoState, VnetHeader, complete_checksum, gso_state, has_partial_checksum,
+    partial_header_of,
+};

@@ -71,6 +71,8 @@ pub struct Outer {
     pub copied_bits: u8,
     /// Whether the packets leave by the uplink, and so count for [`crate::DataplaneConfig::uplink_rate`].
     pub uses_uplink: bool,
+    /// Whether the peer reads the compact form of frames.
+    pub is_compact: bool,
     /// Whether each datagram must be a message of its own.
     pub loses_batches: bool,
     /// The paths on which its probes get no reply.

@@ -2,6 +2,7 @@
 
 mod egress;
 mod errors;
+pub(crate) mod form;
 pub(crate) mod fuzzing;
 mod held;
 mod ingress;

@@ -52,6 +52,8 @@ pub struct PlannedLink {
     pub outside_sources: bool,
     /// Whether the peer passes marks of congestion on.
     pub knows_ecn: bool,
+    /// See [`crate::SharedSettings::reads_compact`].
+    pub reads_compact: bool,
     /// Whether the path leads through this host's uplink.
     pub uses_uplink: bool,
     /// Whether the path carries only datagrams that are sent one by one.
@@ -76,6 +78,7 @@ impl Engine {
                 groups: mesh.groups_of(name),
                 outside_sources: link.outside_sources,
                 knows_ecn: link.settings.knows_uplinks,
+                reads_compact: link.settings.reads_compact,
                 uses_uplink: mesh.uses_uplink(name),
                 avoided: mesh.avoided(name),
                 loses_batches: mesh.paths().get(name).is_some_and(PeerPaths::loses_batches),

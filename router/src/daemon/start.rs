@@ -168,6 +168,7 @@ async fn start_parts(
             mtu: Some(mtu),
             dns_domain: config.served_domain().cloned(),
             knows_uplinks: true,
+            reads_compact: true,
             resolves_for_exits: config.served_domain().is_some(),
         },
         rekey: RekeyTimes::with_max_age(config.rekey_interval),

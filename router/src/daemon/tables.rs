@@ -59,6 +59,7 @@ pub(super) fn build(
             let copied_bits = ecn | if engine.copies_dscp() { !ECN_BITS } else { 0 };
             let outer = Outer {
                 copied_bits,
+                is_compact: link.reads_compact,
                 uses_uplink: link.uses_uplink,
                 loses_batches: link.loses_batches,
                 avoided: link.avoided,

@@ -90,6 +90,7 @@ mod networks;
 mod objects;
 mod odd_hosts;
 mod outside;
+mod overhead;
 mod partition;
 mod passage;
 mod paths;

@@ -44,7 +44,7 @@ fn addresses(lab: &Lab, host: usize) -> [String; 2] {
 }
 
 /// Creates two hosts with a Pod each. Also returns the second Pod's addresses.
-fn pair(name: &str) -> (Lab, [String; 2]) {
+pub(crate) fn pair(name: &str) -> (Lab, [String; 2]) {
     let lab = Lab::pair(name, &DUAL_STACK);
     for host in [1, 2] {
         lab.pod(host, "a");

@@ -52,14 +52,14 @@ impl Lab {
     }
 
     /// Counts the packets of a host that match, in a table with this name.
-    fn count(&self, host: usize, name: &str, hook: &str, matching: &str) {
+    pub(crate) fn count(&self, host: usize, name: &str, hook: &str, matching: &str) {
         let chain =
             format!("chain {hook} {{ type filter hook {hook} priority 0; {matching} counter; }}");
         self.shell(host, &format!("nft 'table inet {name} {{ {chain}; }}'"));
     }
 
     /// Returns the bytes that the counters of a table have seen.
-    fn counted(&self, host: usize, name: &str) -> u64 {
+    pub(crate) fn counted(&self, host: usize, name: &str) -> u64 {
         let listing = self.shell(host, &format!("nft list table inet {name}"));
         listing
             .split("bytes ")

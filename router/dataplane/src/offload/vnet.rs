@@ -55,7 +55,7 @@ impl VnetFields {
 }
 
 /// The header of a frame without any offload.
-const COMPLETE: VnetHeader = [0; VNET_HEADER_LEN];
+pub(crate) const COMPLETE: VnetHeader = [0; VNET_HEADER_LEN];
 
 /// Returns the header of a single frame with a partial checksum.
 pub(super) fn partial_checksum_header(layout: &Layout) -> Option<VnetHeader> {
@@ -70,6 +70,12 @@ pub(super) fn partial_checksum_header(layout: &Layout) -> Option<VnetHeader> {
         }
         .encode(),
     )
+}
+
+/// Returns the same for a frame, if it has a whole TCP or UDP packet.
+#[inline]
+pub(crate) fn partial_header_of(frame: &[u8]) -> Option<VnetHeader> {
+    partial_checksum_header(&Layout::parse(frame)?)
 }
 
 /// Returns the header of a GSO frame. `congestion` is whether its first segment has CWR set.

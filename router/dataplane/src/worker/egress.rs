@@ -10,7 +10,7 @@ use weft_netio::batch::{Buckets, Marks, SendBatch};
 use weft_netio::tap::VNET_HEADER_LEN;
 
 use super::errors::{seal_error_reason, send_error_reason};
-use super::payload::FramePacket;
+use super::form::Form;
 use super::relay;
 use super::{Batch, DataEvent, QueuePair, Shared};
 use crate::bucket::bucket;
@@ -51,6 +51,8 @@ pub(super) struct Outbox {
     buckets: u8,
     /// The outer headers of the current frame.
     marks: Marks,
+    /// The form of the current frame in its packets.
+    form: Form,
     /// See [`Batch::flows`].
     flows: u64,
     /// A buffer for packets that are sealed a second time, for a relay.
@@ -107,6 +109,7 @@ impl Outbox {
             batch,
             buckets: buckets.count(),
             marks: Marks::default(),
+            form: Form::Whole,
             flows: 0,
             inner: Vec::new(),
             notices,
@@ -308,8 +311,13 @@ impl Outbox {
         }
     }
 
-    /// Sends a frame that has waited for the uplink.
-    pub(super) fn send_queued(&mut self, tables: &Tables, peer: &PeerName, with_header: &[u8]) {
+    /// Sends a frame that has waited for the uplink. Returns the length of its sealed packet.
+    pub(super) fn send_queued(
+        &mut self,
+        tables: &Tables,
+        peer: &PeerName,
+        with_header: &[u8],
+    ) -> usize {
         match tables.peer_named(peer).zip(with_header.split_first_chunk()) {
             Some((peer, (header, frame))) => {
                 self.send_now(tables, peer, GsoState::Single(*header), frame)
@@ -318,12 +326,14 @@ impl Outbox {
         }
         self.flush();
         self.shared.counters.absorb(&mut self.tally);
+        self.form.packet_len(with_header.len().saturating_sub(VNET_HEADER_LEN))
     }
 
     fn send_now(&mut self, tables: &Tables, peer: &PeerPath, gso: GsoState, frame: &[u8]) {
         let before = self.tally.sent.bytes;
         self.marks.bucket = bucket(frame, self.buckets);
         self.flows |= 1 << bucket(frame, 64);
+        self.form = if peer.outer.is_compact { Form::shortest(frame) } else { Form::Whole };
         self.marks.tos = ecn::tos(frame) & peer.outer.copied_bits;
         match gso {
             GsoState::Single(header) => self.seal(tables, peer, frame.len(), |place| {
@@ -348,7 +358,7 @@ impl Outbox {
         len: usize,
         write: impl FnOnce(&mut [u8]) -> Option<VnetHeader>,
     ) {
-        let packet_len = weft_forwarding::FRAME_OVERHEAD + len;
+        let packet_len = self.form.packet_len(len);
         let pair = match peer.path.batch_ends() {
             Some(pair) if packet_len <= peer.size.limit => pair,
             _ => {
@@ -372,11 +382,7 @@ impl Outbox {
         let Some(packet) = self.batch.room(packet_len) else {
             return self.tally.drops.count(DropReason::TooBig);
         };
-        let header = FramePacket::new(packet).and_then(|FramePacket { header, frame }| {
-            *header = write(frame)?;
-            Some(())
-        });
-        if header.is_none() {
+        if self.form.write(packet, len, write).is_none() {
             return self.tally.drops.count(DropReason::Offload);
         }
         if let Err(error) = peer.sealer.seal(packet) {
@@ -397,12 +403,10 @@ impl Outbox {
     ) -> Result<(), DropReason> {
         let mut inner = std::mem::take(&mut self.inner);
         // The old contents are overwritten.
-        inner.resize(weft_forwarding::FRAME_OVERHEAD + len, 0);
-        let sealed = FramePacket::new(&mut inner)
-            .and_then(|FramePacket { header, frame }| {
-                *header = write(frame)?;
-                Some(())
-            })
+        inner.resize(self.form.packet_len(len), 0);
+        let sealed = self
+            .form
+            .write(&mut inner, len, write)
             .ok_or(DropReason::Offload)
             .and_then(|()| peer.sealer.seal(&mut inner).map_err(seal_error_reason))
             .and_then(|_| send(self, &inner));

@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use weft_forwarding::ShortId;
 
+use super::form::Form;
 use super::ingress::{check_frame, open};
 use super::payload::Payload;
 use super::relay::SharedFragments;
 use crate::Tables;
 use crate::counters::Drops;
+use crate::offload::VnetHeader;
 use crate::relay::RelayHeader;
 use crate::tables::Session;
 
@@ -17,15 +19,26 @@ pub(crate) fn open_packet(packet: &mut [u8], tables: &Tables) -> bool {
     open(packet, tables).is_ok()
 }
 
+/// Returns what the receiver makes of a frame in its shortest form.
+pub(crate) fn carried(header: VnetHeader, frame: &[u8]) -> Option<Vec<u8>> {
+    let form = Form::shortest(frame);
+    let mut packet = vec![0; form.packet_len(frame.len())];
+    form.write(&mut packet, frame.len(), |place| {
+        place.copy_from_slice(frame);
+        Some(header)
+    })?;
+    PayloadReader::default().parse(&mut packet, 0).map(|it| it.to_vec())
+}
+
 /// The fragments that one neighbour sent.
 #[derive(Default)]
 pub(crate) struct PayloadReader(SharedFragments);
 
 impl PayloadReader {
-    /// Returns the frame, with its virtio-net header, in an unsealed payload. Adds fragments to the reassembly.
+    /// Returns the frame, with its virtio-net header, in an opened packet. Adds fragments to the reassembly.
     /// `number` is the time of arrival in seconds.
-    pub(crate) fn parse<'a>(&self, plaintext: &'a mut [u8], number: u64) -> Option<&'a mut [u8]> {
-        match Payload::parse(plaintext) {
+    pub(crate) fn parse<'a>(&self, packet: &'a mut [u8], number: u64) -> Option<&'a mut [u8]> {
+        match Payload::parse(packet) {
             Ok(Payload::Frame(frame)) => Some(frame),
             Ok(Payload::Relay(body)) => {
                 if let Some((header, fragment)) = RelayHeader::parse(body) {

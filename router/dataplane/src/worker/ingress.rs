@@ -222,9 +222,9 @@ pub(super) fn open<'p, 't>(
     let opener = &session.rx.opener;
     // Replays are detected before the costly step of opening them.
     opener.replay().check(header.counter)?;
-    let (counter, plaintext) = opener.open(packet).map_err(|_| DropReason::Forged)?;
+    let (counter, _) = opener.open(packet).map_err(|_| DropReason::Forged)?;
     opener.replay().accept(counter)?;
-    let payload = Payload::parse(plaintext)?;
+    let payload = Payload::parse(packet)?;
     if let Payload::Frame(_) | Payload::Relay(_) = payload {
         opener.count_use();
     }

@@ -4,8 +4,8 @@ use weft_crypto::{HEADER_LEN, TAG_LEN};
 use weft_forwarding::{FRAME_OVERHEAD, ProbeKind, SEAL_OVERHEAD};
 use weft_netio::tap::VNET_HEADER_LEN;
 
+use super::form;
 use crate::DropReason;
-use crate::offload::VnetHeader;
 
 /// The start of the plaintext. Its first byte is the kind of payload.
 const KIND_AT: usize = HEADER_LEN;
@@ -46,8 +46,14 @@ pub(super) enum Payload<'a> {
 }
 
 impl<'a> Payload<'a> {
-    /// Parses the plaintext of an opened packet.
-    pub(super) fn parse(plaintext: &'a mut [u8]) -> Result<Self, DropReason> {
+    /// Parses an opened packet, whose header and tag may be overwritten.
+    pub(super) fn parse(packet: &'a mut [u8]) -> Result<Self, DropReason> {
+        let place = KIND_AT..packet.len().saturating_sub(TAG_LEN);
+        if packet.get(place.clone()).and_then(<[u8]>::first).copied().is_some_and(form::is_compact)
+        {
+            return form::restore(packet).map(Payload::Frame);
+        }
+        let plaintext = packet.get_mut(place).unwrap_or_default();
         let (kind, body) = plaintext.split_first_mut().ok_or(DropReason::UnknownKind)?;
         match *kind {
             kind if kind == Kind::Frame as u8 => Ok(Payload::Frame(body)),
@@ -125,24 +131,4 @@ impl Probe {
 fn low_half(number: u64) -> u32 {
     let [a, b, c, d, ..] = number.to_le_bytes();
     u32::from_le_bytes([a, b, c, d])
-}
-
-/// The parts of a packet that carries a frame, before it is sealed.
-pub(super) struct FramePacket<'a> {
-    /// The virtio-net header.
-    pub(super) header: &'a mut VnetHeader,
-    /// The frame.
-    pub(super) frame: &'a mut [u8],
-}
-
-impl<'a> FramePacket<'a> {
-    /// Marks `packet` as one with a frame, and returns its parts. Returns `None` if the packet is shorter than
-    /// [`FRAME_OVERHEAD`].
-    pub(super) fn new(packet: &'a mut [u8]) -> Option<Self> {
-        let end = packet.len().checked_sub(TAG_LEN)?;
-        let (kind, body) = packet.get_mut(KIND_AT..end)?.split_first_mut()?;
-        *kind = Kind::Frame as u8;
-        let (header, frame) = body.split_first_chunk_mut()?;
-        Some(Self { header, frame })
-    }
 }

@@ -4,15 +4,15 @@ use std::num::NonZeroU64;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use weft_forwarding::{FRAME_OVERHEAD, Path, SEAL_OVERHEAD, relay_header_len};
+use weft_forwarding::{Path, SEAL_OVERHEAD, relay_header_len};
 
 use super::Shared;
 use super::egress::Outbox;
 use crate::DropReason;
 use crate::fair_queue::{FairQueue, Waiting};
 
-/// The bytes on the wire in addition to a frame with its virtio-net header: the seal, UDP, IPv6 and Ethernet.
-const WIRE_OVERHEAD: usize = FRAME_OVERHEAD - 10 + 8 + 40 + 14;
+/// The bytes on the wire in addition to a sealed packet: UDP, IPv6 and Ethernet.
+const WIRE_OVERHEAD: usize = 8 + 40 + 14;
 
 /// The time that the thread may make up for after a late wake-up.
 const CATCH_UP: Duration = Duration::from_millis(5);
@@ -80,12 +80,12 @@ pub(super) fn run(shared: &Arc<Shared>) {
             Some(Path::Relay(route)) => SEAL_OVERHEAD + relay_header_len(route.then.len()),
             _ => 0,
         };
-        out.send_queued(&tables, &peer, &with_header);
+        let sealed = out.send_queued(&tables, &peer, &with_header);
         drop(tables);
         let before = std::mem::replace(&mut upkeep, shared.upkeep.sent());
         let (now, yielded) = (Instant::now(), shaper.time_for(upkeep - before).min(MAX_YIELD));
         free_at = free_at.max(now.checked_sub(CATCH_UP).unwrap_or(now));
-        free_at += yielded + shaper.time_for((with_header.len() + WIRE_OVERHEAD + relays) as u64);
+        free_at += yielded + shaper.time_for((sealed + WIRE_OVERHEAD + relays) as u64);
         std::thread::sleep(free_at.saturating_duration_since(now));
     }
 }

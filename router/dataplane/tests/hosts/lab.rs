@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex};
 use arc_swap::ArcSwap;
 use weft_crypto::{Identity, PeerName, ReceiverIndex, Role, SessionKeys, Suite};
 use weft_dataplane::{
-    Counters, DataEvent, Dataplane, DataplaneConfig, DropReason, Hop, PathSize, PeerPath, PeerSlot,
-    QueuePair, RangeHop, RxSession, Tables, TablesSpec,
+    Counters, DataEvent, Dataplane, DataplaneConfig, DropReason, Hop, Outer, PathSize, PeerPath,
+    PeerSlot, QueuePair, RangeHop, RxSession, Tables, TablesSpec,
 };
 use weft_forwarding::Path;
 use weft_lab::testing::{PATIENCE, eventually};
@@ -82,13 +82,13 @@ pub(crate) fn third_keys() -> SessionKeys {
     SessionKeys::derive(&EXPORTED_THIRD, Role::Client)
 }
 
-/// The workers of host B. Host A has one.
+/// The workers of host B. Host A has one, except with [`Workers::BySession`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Workers {
     /// One.
     One,
-    /// Three, with ordinary priority. The kernel distributes packets among them by session, so they
-    /// stay in order as with one worker.
+    /// Three on each host, with ordinary priority. The kernel distributes packets among them by session and bucket, so
+    /// each flow stays in order as with one worker.
     BySession,
     /// Three, which keep to their own processors under light load. Only packets that the kernel
     /// receives on one processor stay in order. In these tests, packets arrive on the processor that sends them.
@@ -150,7 +150,8 @@ pub(crate) fn spec_of(index: usize, underlays: [SocketAddr; 2], suite: Suite) ->
             name: peer,
             sealer: Arc::new(keys.sealer(other.session, suite)),
             path: Path::Direct(underlays[1 - index].into()),
-            outer: Default::default(),
+            // So each test has both forms of frames.
+            outer: Outer { is_compact: index == 0, ..Outer::default() },
             size: PathSize::default(),
             traffic: Arc::default(),
         }],
@@ -187,8 +188,8 @@ fn start(netns: Netns, plan: &Plan, workers: Workers) -> DataplaneHost {
     let realtime = !matches!(workers, Workers::BySession);
     let config = DataplaneConfig { realtime, ..DataplaneConfig::default() };
     let queue_pairs = match (plan.role, workers) {
-        (Role::Client, _) | (_, Workers::One) => NonZeroU8::MIN,
-        (Role::Server, _) => NonZeroU8::new(3).unwrap(),
+        (Role::Client, Workers::ByProcessor) | (_, Workers::One) => NonZeroU8::MIN,
+        _ => NonZeroU8::new(3).unwrap(),
     };
     let (taps, group) = netns
         .run(|| {

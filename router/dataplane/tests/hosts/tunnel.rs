@@ -282,15 +282,26 @@ fn shutdown_removes_the_tap_and_a_lost_device_is_reported() {
 #[ignore = "needs root"]
 fn packet_longer_than_the_path_mtu_is_counted() {
     let [a, b] = hosts_with(Workers::ByProcessor);
-    let fits = pod_mtu(1500, a.underlay.ip()).unwrap();
-    a.netns.run(|| ip("link set weft-tap mtu 1500")).unwrap();
-    // Echo requests with "don't fragment". The headers have 28 bytes.
-    a.ping(&format!("-c 1 -W 5 -M do -s {} {}", fits - 28, b.v4));
-    assert_eq!(a.drops(DropReason::TooBig), 0);
-    let socket = a.netns.run(|| UdpSocket::bind((a.v4, 0)).unwrap()).unwrap();
-    let longer = vec![0; usize::try_from(fits - 28 + 1).unwrap()];
-    socket.send_to(&longer, (b.v4, 9)).unwrap();
-    until("the packet is counted", || a.drops(DropReason::TooBig) == 1);
+    let whole = usize::try_from(pod_mtu(1500, a.underlay.ip()).unwrap()).unwrap();
+    [&a, &b]
+        .iter()
+        .for_each(|host| drop(host.netns.run(|| ip("link set weft-tap mtu 1500")).unwrap()));
+    // Only host A sends the compact form.
+    for (from, to, fits) in [(&a, &b, 1500 - 60), (&b, &a, whole)] {
+        let [sender, receiver] = [from, to]
+            .map(|host| host.netns.run(|| UdpSocket::bind((host.v4, 0)).unwrap()).unwrap());
+        receiver.set_nonblocking(true).unwrap();
+        // The headers have 28 bytes.
+        let send =
+            |len| sender.send_to(&vec![0; len - 28], receiver.local_addr().unwrap()).unwrap();
+        send(fits);
+        until("the longest packet arrives", || {
+            receiver.recv(&mut [0; 1500]).ok() == Some(fits - 28)
+        });
+        assert_eq!(from.drops(DropReason::TooBig), 0);
+        send(fits + 1);
+        until("the packet is counted", || from.drops(DropReason::TooBig) == 1);
+    }
 }
 
 /// Sends 1,000 invalid datagrams to the data socket, and returns their number.

@@ -19,6 +19,8 @@ pub struct SharedSettings {
     pub knows_uplinks: bool,
     /// Whether its DNS server resolves names for the Pods whose exit it is.
     pub resolves_for_exits: bool,
+    /// Whether it reads data packets without their Ethernet and virtio-net headers.
+    pub reads_compact: bool,
 }
 
 impl Mesh {

@@ -45,11 +45,14 @@ impl Hello {
         bytes[20..22].copy_from_slice(&self.offer.encode());
         bytes[22..24].copy_from_slice(&self.levels.supported.0.to_le_bytes());
         bytes[24..].copy_from_slice(&self.levels.used.0.to_le_bytes());
-        let SharedSettings { mtu, dns_domain, knows_uplinks, resolves_for_exits } = &self.settings;
+        let SharedSettings { mtu, dns_domain, knows_uplinks, resolves_for_exits, reads_compact } =
+            &self.settings;
         let mtu = mtu.and_then(|mtu| u16::try_from(mtu).ok()).unwrap_or(0);
         let domain = dns_domain.as_ref().map(ToString::to_string).unwrap_or_default();
         let len = u8::try_from(domain.len()).unwrap_or(0);
-        let flags = u8::from(*knows_uplinks) | u8::from(*resolves_for_exits) << 1;
+        let flags = u8::from(*knows_uplinks)
+            | u8::from(*resolves_for_exits) << 1
+            | u8::from(*reads_compact) << 2;
         let share = self.key_share.as_slice().as_flattened();
         [&bytes[..], &mtu.to_le_bytes(), &[len], domain.as_bytes(), &[flags], share].concat()
     }
@@ -81,8 +84,14 @@ fn settings(bytes: &[u8]) -> Option<SharedSettings> {
     let mtu = Some(u16::from_le_bytes([low, high]).into()).filter(|mtu| *mtu > 0);
     let domain = str::from_utf8(rest.get(..len.into())?).ok()?;
     let flags = rest.get(usize::from(len)).copied().unwrap_or(0);
-    let [knows_uplinks, resolves_for_exits] = [1, 2].map(|bit| flags & bit != 0);
-    Some(SharedSettings { mtu, dns_domain: domain.parse().ok(), knows_uplinks, resolves_for_exits })
+    let [knows_uplinks, resolves_for_exits, reads_compact] = [1, 2, 4].map(|bit| flags & bit != 0);
+    Some(SharedSettings {
+        mtu,
+        dns_domain: domain.parse().ok(),
+        knows_uplinks,
+        resolves_for_exits,
+        reads_compact,
+    })
 }
 
 /// Returns the key share that follows the settings.
@@ -111,6 +120,7 @@ mod tests {
                 dns_domain: "weft.internal".parse().ok(),
                 knows_uplinks: true,
                 resolves_for_exits: true,
+                reads_compact: true,
             },
         };
         let mut bytes = hello.encode();

@@ -12,7 +12,7 @@ use crate::paths::{await_path, connection, name};
 const PROBES: &str = "49, 105, 113, 121";
 
 /// The lengths of pings through one, two or three relays.
-const PINGS: &str = "205, 213, 221";
+const PINGS: &str = "180, 188, 196";
 
 /// Creates a locked mesh of five nodes with a Pod each. Nodes 1 and 2 reach each other only through a relay.
 fn relayed_mesh(tag: &str) -> (Locked, [String; 5]) {

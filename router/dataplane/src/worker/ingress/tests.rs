@@ -59,7 +59,7 @@ fn unknown_and_malformed_payloads_have_different_reasons() {
         side.open(&packet)
     };
     assert_eq!(sealed(&[]), Err(DropReason::UnknownKind));
-    for kind in [0, 8, 0xff] {
+    for kind in [0, 8, 0x3f] {
         assert_eq!(sealed(&[kind, 1, 2, 3]), Err(DropReason::UnknownKind));
     }
     for len in [0, 7, 9] {
@@ -146,7 +146,8 @@ proptest! {
         if framed && plaintext.len() > 11 {
             plaintext[..11].copy_from_slice(&[1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
         }
-        if let Ok(Payload::Frame(frame)) = Payload::parse(&mut plaintext) {
+        let mut packet = [&[0; HEADER_LEN], &plaintext[..], &[0; 16]].concat();
+        if let Ok(Payload::Frame(frame)) = Payload::parse(&mut packet) {
             let _ = check_frame(frame, &side.tables.sessions()[0], &side.tables);
         }
     }

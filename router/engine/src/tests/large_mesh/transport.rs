@@ -463,6 +463,7 @@ impl LargeMesh {
                 settings: SharedSettings {
                     knows_uplinks: true,
                     resolves_for_exits: true,
+                    reads_compact: true,
                     ..SharedSettings::default()
                 },
                 credentials: self.hosts[far].credentials.clone(),
