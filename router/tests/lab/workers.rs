@@ -1,4 +1,4 @@
-//! The worker threads of the data plane. `scripts/bench scheduling` checks their placement, and the order of packets.
+//! The worker threads of the data plane. `scripts/bench scheduling` checks their placement.
 
 use crate::harness::{Lab, PATIENCE, eventually};
 use crate::paths::await_path;

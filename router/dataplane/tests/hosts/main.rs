@@ -5,4 +5,5 @@
 mod bulk;
 mod frames;
 mod lab;
+mod order;
 mod tunnel;
