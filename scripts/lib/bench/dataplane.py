@@ -281,7 +281,7 @@ def page(measured, running, absent, busy, rounds, built):
     table("On a busy machine", BUSY, f"{services.SPINNERS} other processes for each processor compute all the time.", ())
 
     compared = {key: measure for key, measure in present(THROUGHPUT | COST | SERVICES | LINE | BUSY).items() if "cpu" not in key}
-    pairs = [*(("weft", other) for other in ("nebula", "wireguard", "baseline")), ("vxlan", "flannel"), ("routes", "flannel"), ("vxlan", "baselinevxlan")]
+    pairs = [*(("weft", other) for other in ("nebula", "wggo", "baseline")), ("vxlan", "flannel"), ("routes", "flannel"), ("vxlan", "baselinevxlan")]
     pairs = [pair for pair in pairs if set(pair) <= set(running)]
     report.table(
         "Ratios", [""], [Measure(" / ".join(systems.SYSTEMS[name][1] for name in pair), digits=2) for pair in pairs],

@@ -237,7 +237,7 @@ def weft_trusted(hosts, transport, programs=None):
 SYSTEMS = {
     "hosts": (bare, "hosts, no overlay", "reference"),
     "flannel": (flannel, "Flannel's layout, VXLAN", "reference"),
-    "wireguard": (functools.partial(wireguard_current, has_pods=True), "wireguard-go", "peer"),
+    "wggo": (functools.partial(wireguard_current, has_pods=True), "wireguard-go", "peer"),
     "nebula": (functools.partial(nebula, has_pods=True), "Nebula", "peer"),
     "weft": (weft, "Weft", "weft"),
     "vxlan": (functools.partial(weft_trusted, transport="vxlan"), "Weft, VXLAN", "weft"),
