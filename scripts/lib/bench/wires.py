@@ -71,6 +71,8 @@ def delayed(lab: Lab, host: int, seconds: float, loss: float = 0) -> Iterator[No
             fcntl.ioctl(taps[-1], SET_INTERFACE, struct.pack("16sH", name.encode(), TAP))
 
     def carry() -> None:
+        # No daemon interrupts a line, not even one with real-time priority.
+        os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(50))
         waiting: collections.deque[tuple[float, int, bytes]] = collections.deque()
         while not done.is_set():
             for tap in select.select(taps, [], [], max(0, waiting[0][0] - time.monotonic()) if waiting else 0.2)[0]:
