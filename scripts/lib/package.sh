@@ -43,7 +43,6 @@ stage() {
     [[ ! -d $work/root ]] || return 0
     local -x WEFT_RUNNER=
     if [[ $arch != "$(dpkg --print-architecture)" ]]; then
-        require "qemu-$(machine "$arch")-static" qemu-user-static
         # The program itself prints its man pages and completions.
         WEFT_RUNNER=qemu-$(machine "$arch")-static
     fi
@@ -134,6 +133,15 @@ make_tar() {
     tar --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner --mode=go-w -C "$work" -c "$name" |
         gzip -n >"$out/$name.tar.gz"
     finish "$out/$name.tar.gz"
+}
+
+# make_chart: packs the chart as Helm does, with its links resolved, but with the same bytes in each run.
+make_chart() {
+    local file
+    file=$out/weft-$(version).tgz
+    (cd "$WEFT_REPO/deploy/helm" && find -L weft -type f -print0 | LC_ALL=C sort -z |
+        tar --dereference --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner --mode=644 --null -T - -c) | gzip -n >"$file"
+    finish "$file"
 }
 
 # make_image: builds deploy/Dockerfile. Its only layer contains the programs, two versions of nft, and a shell.
