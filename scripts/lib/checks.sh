@@ -36,6 +36,11 @@ check_python() {
     say "${#files[@]} new Python files are clean"
 }
 
+check_workflows() {
+    "$ACTIONLINT_DIR/actionlint"
+    say "the workflows are clean"
+}
+
 check_rustdoc() {
     # With the examples, the dependencies have the same features as for clippy, so cargo does not check them again.
     RUSTDOCFLAGS='-D warnings' cargo doc --workspace --lib --examples --locked --quiet --keep-going --no-deps \
@@ -134,14 +139,20 @@ install_machines() {
     for name in oldest trixie containers newer-docker; do "$WEFT_REPO/scripts/lib/docs/debian" "$WEFT_REPO/target/debian-machines/$name" "$name"; done
 }
 
-# run_long: runs simulations with new seeds, the long model check, transfers of a gigabyte, meshes of 300 simulated nodes
-# and of 100 daemons, and the fuzz targets.
-run_long() {
+# run_seeds: runs simulations with new seeds, and the fuzz targets.
+run_seeds() {
     local base=${WEFT_SIM_SEED:-} status=0
     [[ -n $base ]] || base=$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')
     say "simulations with seeds from $base on; to repeat them, set WEFT_SIM_SEED=$base"
     cargo run --quiet --locked -p weft-sim -- --seeds 1000 --seed "$base" || status=$?
     cargo run --quiet --locked -p weft-sim -- --operators --seeds 10000 --seed "$base" || status=$?
+    "$WEFT_REPO/scripts/fuzz" --seconds 60 || status=$?
+    return "$status"
+}
+
+# run_long: runs the long model check, transfers of a gigabyte, and meshes of 300 simulated nodes and of 100 daemons.
+run_long() {
+    local status=0
     WEFT_MODEL_LONG=1 cargo test --quiet --locked --workspace --test check -- --nocapture || status=$?
     WEFT_BULK_LONG=1 cargo test --quiet --locked --workspace --test hosts -- --ignored --test-threads 1 _byte || status=$?
     local simulate=(cargo test --quiet --locked --profile simulation -p weft-engine --lib)
@@ -150,6 +161,5 @@ run_long() {
     cargo build --release --quiet --locked -p weft-router -p weft-cni-shim || status=$?
     WEFT_MESH_LONG=1 WEFT_BIN_DIR=$(target_dir)/release cargo test --quiet --locked --workspace --test lab sparse:: ||
         status=$?
-    "$WEFT_REPO/scripts/fuzz" --seconds 60 || status=$?
     return "$status"
 }

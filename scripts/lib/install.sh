@@ -63,6 +63,10 @@ readonly API_SERVER_DIR=$WEFT_REPO/target/apiserver
 # The versions of cargo-nextest, which runs the tests, and of cargo-deny, which checks the dependencies.
 readonly -A CARGO_TOOLS=([nextest]=0.9.132 [deny]=0.19.0)
 
+# The version of actionlint, which checks the workflows for GitHub, and its directory.
+readonly ACTIONLINT_VERSION=1.7.12
+readonly ACTIONLINT_DIR=$WEFT_REPO/target/actionlint-$ACTIONLINT_VERSION
+
 # The packages of PyPI that check Python files, and their virtual environment.
 readonly PYTHON_TOOLS=(ruff==0.17.5 mypy==2.4.1)
 readonly PYTHON_TOOLS_DIR=$WEFT_REPO/target/python
@@ -136,6 +140,13 @@ install_api_server() {
         { say "Kubernetes and Nomad need micromamba (https://mamba.readthedocs.io) in the PATH" >&2 && return 1; }
     install_from_conda "$API_SERVER_DIR" "$(say kube-{apiserver,controller-manager,scheduler,proxy} kube{let,adm,ctl} helm coredns etcd nomad)" \
         "${API_SERVER_PACKAGES[@]}" && say "${API_SERVER_PACKAGES[*]}" >"$API_SERVER_DIR/packages"
+}
+
+# install_actionlint: installs actionlint with micromamba. Fails if that is not possible.
+install_actionlint() {
+    [[ ! -x $ACTIONLINT_DIR/actionlint ]] || return 0
+    command -v micromamba >/dev/null || { say "actionlint needs micromamba (https://mamba.readthedocs.io) in the PATH" >&2 && return 1; }
+    install_from_conda "$ACTIONLINT_DIR" actionlint "actionlint=$ACTIONLINT_VERSION"
 }
 
 # install_cargo_tool NAME [ARGUMENT...]: installs cargo-NAME in target/NAME-VERSION, and adds it to the PATH. It comes from
