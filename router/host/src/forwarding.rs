@@ -55,7 +55,7 @@ pub(crate) fn switches() -> [Option<i64>; 2] {
 
 /// Returns whether only Weft has enabled IPv6 forwarding.
 pub(crate) fn is_ipv6_confined() -> bool {
-    read(Path::new(IPV6)).is_ok_and(|it| it == OWN)
+    watch(IPV6).is_ok_and(|it| it.to_string() == OWN)
 }
 
 fn is_off(value: &str) -> bool {

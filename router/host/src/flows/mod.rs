@@ -96,8 +96,10 @@ impl Recorder {
         // From here on, a crash shows as a gap.
         save();
         let (mut listed, mut saving) = (Instant::now(), Instant::now() + FIRST_SAVING);
-        while self.events.wait(stop, IDLE) {
-            std::thread::sleep(GATHERING);
+        while let Some(has_flows) = self.events.wait(stop, IDLE) {
+            if has_flows {
+                std::thread::sleep(GATHERING);
+            }
             let mut tracker = self.tracker();
             tracker.round(&self.events, false);
             let (has_missed, has_news) = (tracker.has_missed, tracker.record.has_news());

@@ -27,10 +27,7 @@ pub(crate) type Counts = BTreeMap<String, (u64, u64)>;
 
 /// Returns the generation of the nftables ruleset, which each transaction increments.
 pub(crate) fn generation(netlink: &mut Netfilter) -> io::Result<Option<u32>> {
-    let mut generation = None;
-    let request = Request::tables(GET_GENERATION, ACK, 0);
-    netlink.ask(&request, |message| generation = generation.or(number(message, GENERATION)))?;
-    Ok(generation)
+    Ok(number(netlink.get(&Request::tables(GET_GENERATION, 0, 0), &mut [0; 256])?, GENERATION))
 }
 
 /// Returns a description of the first difference between a table and its installed content; `None` if there is none.

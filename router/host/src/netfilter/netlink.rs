@@ -164,11 +164,13 @@ impl Netfilter {
         Ok(true)
     }
 
-    /// Waits until there is an unsolicited message, or the time is over. Returns `false` if the other end of `stop` is closed.
-    pub(crate) fn wait(&self, stop: BorrowedFd<'_>, millis: u16) -> bool {
+    /// Waits until there is an unsolicited message, or the time is over, and returns whether there is one. Returns `None`
+    /// if the other end of `stop` is closed.
+    pub(crate) fn wait(&self, stop: BorrowedFd<'_>, millis: u16) -> Option<bool> {
         let files = [stop].into_iter().chain(self.0.as_ref().map(AsFd::as_fd));
         let mut files = Vec::from_iter(files.map(|file| PollFd::new(file, PollFlags::POLLIN)));
-        poll(&mut files, millis).is_err() || files[0].any() == Some(false)
+        let ready = poll(&mut files, millis);
+        (ready.is_err() || files[0].any() == Some(false)).then_some(ready != Ok(0))
     }
 
     /// Returns the attributes of the next message without waiting, or the error that the message reports.
