@@ -38,6 +38,15 @@ const WITH_CONTAINERS: [&str; 7] = [
     NOMAD,
 ];
 
+/// The pages for hosts that all have the secret. The second host of the README has only a token.
+const WITH_SECRET: [&str; 4] = [
+    "docs/howto/change-the-address-range.md",
+    "docs/howto/change-the-secret.md",
+    "docs/howto/merge-two-meshes.md",
+    "docs/howto/remove-a-node.md",
+];
+
+const INSTALL: &str = "docs/install.md";
 const COMPOSE: &str = "docs/compose.md";
 const FLOWS: &str = "docs/flows.md";
 const MANY_HOSTS: &str = "docs/howto/set-up-many-hosts.md";
@@ -137,10 +146,11 @@ fn follow(pages: &[&str]) -> Result<(), String> {
         })?;
     }
     let before = match page {
-        "docs/install.md" => Vec::new(),
+        INSTALL => Vec::new(),
         COMPOSE | FLOWS => all_blocks(README),
         MANY_HOSTS => blocks(README),
         _ if has_containers => blocks(README).into_iter().chain(all_blocks(FIRST_STEPS)).collect(),
+        _ if WITH_SECRET.contains(&page) => quick_start_with_secret(),
         _ => quick_start(),
     };
     let own = pages.iter().flat_map(|page| blocks(page));
@@ -150,6 +160,17 @@ fn follow(pages: &[&str]) -> Result<(), String> {
 /// Returns the commands that create a mesh of two hosts, with a Pod on each.
 pub(crate) fn quick_start() -> Vec<Block> {
     [README, FIRST_STEPS].into_iter().flat_map(blocks).collect()
+}
+
+/// Returns the same commands, but the second host gets the secret, as the page for the installation shows.
+pub(crate) fn quick_start_with_secret() -> Vec<Block> {
+    let copying = blocks(INSTALL).into_iter().find(|block| block.text.contains("peers = "));
+    let copying = copying.expect("the page adds a host").text;
+    let mut blocks = quick_start();
+    let joining = blocks.iter_mut().find(|block| block.text.contains("weft join"));
+    let text = &mut joining.expect("the README adds a host").text;
+    text.replace_range(text.find("ssh ").expect("the last command").., &copying);
+    blocks
 }
 
 impl Machines {

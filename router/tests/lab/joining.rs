@@ -1,6 +1,6 @@
 //! The line that `weft token new` prints, on hosts with and without systemd.
 
-use crate::docs::quick_start;
+use crate::docs::quick_start_with_secret;
 use crate::harness::{Lab, Promise, binaries};
 use crate::machines::Machines;
 use crate::members::await_peers;
@@ -78,7 +78,7 @@ fn join_sets_up_the_service_or_changes_nothing() {
     let machines = Machines::up();
     let run =
         |host, script: &str| machines.run(host, script).unwrap_or_else(|said| panic!("{said}"));
-    for block in quick_start() {
+    for block in quick_start_with_secret() {
         machines.type_in(&block).unwrap_or_else(|said| panic!("{said}"));
     }
     run(1, "weft token new --ttl 1s > /root/expired; weft token new > /root/line");
