@@ -37,6 +37,7 @@ mod reusable;
 mod statement;
 mod stats;
 mod store;
+mod text;
 mod time;
 mod topology;
 mod trust;

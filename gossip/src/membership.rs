@@ -10,6 +10,7 @@ use crate::{
     credentials::{self, Credentials, pasteable},
     limits::{MAX_COPIES, MAX_LINKS, MAX_TEXT},
     record::Content,
+    text::check_text,
 };
 
 /// A node that is or was part of the mesh.
@@ -157,24 +158,6 @@ pub(crate) fn encode_links(links: &[LinkView]) -> Vec<u8> {
         state,
     };
     codec::encode(&links.iter().take(MAX_LINKS).map(info).collect::<Vec<_>>())
-}
-
-/// Returns the part of a text that [`check_text`] accepts.
-pub(crate) fn cut_text(text: &str, max_len: usize) -> String {
-    let mut cut: String = text.chars().filter(|c| !c.is_control()).collect();
-    cut.truncate(cut.floor_char_boundary(max_len));
-    cut
-}
-
-/// Rejects a text that is too long or has control characters, because it is printed on terminals.
-pub(crate) fn check_text(text: &str, max_len: usize) -> Result<(), &'static str> {
-    if text.len() > max_len {
-        return Err("text too long");
-    }
-    if text.chars().any(char::is_control) {
-        return Err("control characters");
-    }
-    Ok(())
 }
 
 /// Returns whether a datagram can be sent to this address.

@@ -12,8 +12,8 @@ use crate::{
     Feature, Level, ObjectWrite, ReusableToken,
     codec::{self, DecodeError},
     ipam::{Order, OrderContent, OrderId},
-    membership::{check_text, cut_text},
     record::{Key, Kind, Record, RecordError, SignedRecord},
+    text::{check_text, cut_text},
 };
 
 /// A statement about the mesh.

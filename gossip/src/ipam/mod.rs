@@ -66,7 +66,6 @@ use self::{
 pub use self::{
     error::{AllocateError, InvalidRecord, IpamRestoreError},
     limits::HANDOVER,
-    trustee::Trustee,
     types::{
         AllocatorStatus, CarriedAddresses, Conflict, Init, IpamConfig, LeaveProgress, MergeError,
         OwnerView, Publish, RemovalView, RemoveError, Request, RequestId, Revocation, RingRoute,
@@ -74,7 +73,7 @@ pub use self::{
     wire::{
         Ack, AddressRange, AllocatorRecord, Ballot, Founding, IpamChange, IpamSnapshot, Order,
         OrderContent, OrderId, OrderKind, PaxosRegister, PoolRequest, RangeRequest, RawName,
-        RawPool, Refusal, RingId, SnapshotV1, Transfer, TransferKind,
+        RawPool, Refusal, RingId, SnapshotV1, Transfer, TransferKind, Trustee,
     },
 };
 use crate::Time;

@@ -1,40 +1,9 @@
 //! Trustees: an ephemeral node promises to give addresses only to one other node, and to that node's other *wards*. Its removal
 //! then need not wait for anybody else. `docs/dev/ipam.md` has the rules W1 to W4.
 
-use bincode::{
-    Decode, Encode,
-    de::Decoder,
-    enc::Encoder,
-    error::{DecodeError, EncodeError},
-};
 use weft_crypto::PeerName;
 
-use super::{Ipam, Peer, orders::Removal, progress::Progress};
-use crate::codec::Fields;
-
-/// The number of the trustee among the added fields of an allocator record.
-const FIELD: u16 = 1;
-
-/// The trustee that a node has named, if any.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Trustee(pub Option<PeerName>);
-
-impl Encode for Trustee {
-    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        let mut fields = Fields::default();
-        self.0.iter().for_each(|name| fields.set(FIELD, name.as_bytes()));
-        fields.encode(encoder)
-    }
-}
-
-impl<Context> Decode<Context> for Trustee {
-    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let name = Fields::decode(decoder)?.get(FIELD).ok().flatten();
-        Ok(Self(name.map(PeerName::from_bytes)))
-    }
-}
-
-bincode::impl_borrow_decode!(Trustee);
+use super::{Ipam, Peer, orders::Removal, progress::Progress, wire::Trustee};
 
 impl Ipam {
     /// Sets whether this node is expected to end without notice. If so, it names a trustee before it joins a ring.

@@ -1,7 +1,14 @@
 //! The records and the saved state of the address ring. [`super::validate`] checks them.
 
-use bincode::{Decode, Encode};
+use bincode::{
+    Decode, Encode,
+    de::Decoder,
+    enc::Encoder,
+    error::{DecodeError, EncodeError},
+};
 use weft_crypto::PeerName;
+
+use crate::codec::Fields;
 
 /// A node's name in a record.
 pub type RawName = [u8; 32];
@@ -163,8 +170,32 @@ pub struct AllocatorRecord {
     /// The number of addresses of the first pool that are in use. Published with a delay.
     pub active: u64,
     /// The only node, apart from its other wards, to which this one gives addresses.
-    pub trustee: super::Trustee,
+    pub trustee: Trustee,
 }
+
+/// The number of the trustee among the added fields of an allocator record.
+const TRUSTEE_FIELD: u16 = 1;
+
+/// The trustee that a node has named, if any.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Trustee(pub Option<PeerName>);
+
+impl Encode for Trustee {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        let mut fields = Fields::default();
+        self.0.iter().for_each(|name| fields.set(TRUSTEE_FIELD, name.as_bytes()));
+        fields.encode(encoder)
+    }
+}
+
+impl<Context> Decode<Context> for Trustee {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let name = Fields::decode(decoder)?.get(TRUSTEE_FIELD).ok().flatten();
+        Ok(Self(name.map(PeerName::from_bytes)))
+    }
+}
+
+bincode::impl_borrow_decode!(Trustee);
 
 impl AllocatorRecord {
     /// Returns whether the node leaves without being in a ring, so that it writes no transfer.

@@ -18,9 +18,10 @@ use crate::{
     credentials,
     ipam::{AllocatorRecord, Ipam, Publish, Transfer},
     limits::{MAX_STAGED, MAX_TEXT, VERSION_BLOCK},
-    membership::{NodeInfo, cut_text, encode_links},
+    membership::{NodeInfo, encode_links},
     record::{Key, Kind, Record},
     store::Store,
+    text::cut_text,
 };
 
 /// The versions and the durability of this node's records.

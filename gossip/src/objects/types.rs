@@ -241,5 +241,5 @@ impl PodInfo {
 
 fn check_text(text: &str) -> Result<(), &'static str> {
     // A label key has up to 253 bytes before its slash and 63 after it.
-    crate::membership::check_text(text, MAX_TEXT + 64)
+    crate::text::check_text(text, MAX_TEXT + 64)
 }
