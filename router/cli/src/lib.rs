@@ -34,7 +34,6 @@ mod query;
 mod reload;
 mod render;
 mod reset;
-mod rmpeer;
 mod runtimes;
 mod sandbox;
 mod setup_cni;
@@ -164,7 +163,7 @@ fn dispatch(cli: Cli, local: &dyn Local) -> Result<(), Failure> {
         Command::Reset(args) => reset::reset(client, &args, local),
         Command::Uninstall(args) => uninstall::uninstall(&args, local),
         Command::Cluster(command) => cluster::cluster(command),
-        Command::Rmpeer(args) => block_on(rmpeer::rmpeer(client, &args)),
+        Command::Rmpeer(args) => block_on(members::remove(client, &args)),
         Command::Attach(args) => attach::attach(client, &args),
         Command::Detach(args) => block_on(attach::detach(client, &args)),
         Command::Label(args) => label::label(client, args),

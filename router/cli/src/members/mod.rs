@@ -6,6 +6,7 @@
 mod lock;
 mod log;
 mod operator;
+mod remove;
 mod revoke;
 mod rights;
 mod tokens;
@@ -21,6 +22,7 @@ pub(super) use lock::lock;
 pub(super) use log::log;
 use operator::why_unsupported;
 pub(super) use operator::{Operator, proposed};
+pub(super) use remove::remove;
 pub(super) use revoke::revoke;
 pub(super) use rights::member;
 pub(super) use tokens::token;

@@ -18,7 +18,7 @@ pub(crate) fn member(client: &Client, command: &MemberCommand) -> Result<(), Fai
             output::show(args.json, &mesh.members, |all| render::members(all, all))
         }
         MemberCommand::Set(args) => block_on(set(client, args)),
-        MemberCommand::Remove(args) => block_on(crate::rmpeer::rmpeer(client, args)),
+        MemberCommand::Remove(args) => block_on(super::remove(client, args)),
         MemberCommand::Revoke(args) => block_on(super::revoke(client, args)),
         MemberCommand::Log(args) => super::log(client, args.json),
         MemberCommand::Confirm(args) => block_on(confirm(client, args)),

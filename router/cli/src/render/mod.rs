@@ -23,13 +23,15 @@ pub(super) mod weave;
 
 use std::net::SocketAddr;
 
+use weft_api::nodes::NodeStatus;
+
 pub(super) use checks::checks;
 pub(super) use enforcement::{drop_counts, dropped, explanation};
 pub(super) use matrix::matrix;
 pub(super) use members::{kept_objects, members, names, tokens};
 pub(super) use networks::{exits, networks, state_word};
 pub(super) use objects::{objects, preview};
-pub(super) use overview::{label as node_label, nodes, overview, row as node_row};
+pub(super) use overview::{nodes, overview, row as node_row};
 pub(super) use ping::{Round, is_connected, ping};
 pub(super) use problems::{grouped, ill_health, is_unhealthy, problems, unreadiness};
 pub(super) use ps::{addresses, ps};
@@ -54,6 +56,18 @@ pub(super) fn name(peer: &str, nickname: &str) -> String {
 /// Returns a node's name for commands and tables: its nickname, if it has one.
 pub(super) fn named(nickname: &str, peer: &str) -> String {
     if nickname.is_empty() { name(peer, "") } else { clean(nickname) }
+}
+
+/// Returns a node's name for tables, or the address that is dialled in vain.
+pub(super) fn node_label(node: &NodeStatus) -> String {
+    match (&node.peer, &node.address) {
+        (Some(peer), _) => named(&node.nickname, peer),
+        (None, address) => address.as_deref().map(clean).unwrap_or_default(),
+    }
+}
+
+fn short(peer: &str) -> String {
+    name(peer, "")
 }
 
 /// Adds colours for a terminal: lines that need attention are red, headings are bold.

@@ -7,10 +7,10 @@ use weft_api::nodes::{NodeState, NodeStatus};
 use weft_api::states::Carrier;
 use weft_api::status::{KubernetesState, Policy, Router, Status};
 
-use super::problems::{is_unhealthy, problems};
+use super::problems::{problems, sorted};
 use super::removals::sentence;
 use super::table::{grouped, millis, rounded, table};
-use super::{clean, name, named, upgrade};
+use super::{clean, named, node_label, short, upgrade};
 
 /// The maximum number of nodes that the overview lists.
 const MAX_ROWS: usize = 12;
@@ -87,7 +87,7 @@ pub(crate) fn row(node: &NodeStatus, all: &[NodeStatus], full: bool) -> [String;
     let path = path.map(|path| if is_tcp { format!("{path}, tcp") } else { path });
     let since = node.since_s.map(|since| rounded(Duration::from_secs(since)));
     [
-        label(node),
+        node_label(node),
         state.to_owned(),
         path.unwrap_or_default(),
         node.rtt_us.map(millis).unwrap_or_default(),
@@ -118,20 +118,6 @@ fn shortened(others: &[&NodeStatus]) -> String {
         text.push_str(&format!("{} more: weft status nodes\n", more.len()));
     }
     text
-}
-
-/// Returns the nodes in the order of their states, those with problems first.
-pub(super) fn sorted(nodes: &[NodeStatus]) -> impl Iterator<Item = &NodeStatus> {
-    nodes.iter().sorted_by_key(|node| {
-        (
-            node.state,
-            !is_unhealthy(node),
-            node.via.is_none(),
-            &node.nickname,
-            &node.peer,
-            &node.address,
-        )
-    })
 }
 
 /// Returns the lines about the mesh: a key and its value.
@@ -196,18 +182,6 @@ fn facts(status: &Status, nodes: &[NodeStatus]) -> Vec<(&'static str, String)> {
         ));
     }
     facts
-}
-
-/// Returns a node's name for tables, or the address that is dialled in vain.
-pub(crate) fn label(node: &NodeStatus) -> String {
-    match (&node.peer, &node.address) {
-        (Some(peer), _) => named(&node.nickname, peer),
-        (None, address) => address.as_deref().map(clean).unwrap_or_default(),
-    }
-}
-
-pub(super) fn short(peer: &str) -> String {
-    name(peer, "")
 }
 
 #[cfg(test)]

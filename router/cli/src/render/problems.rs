@@ -8,9 +8,8 @@ use weft_api::nodes::{NodeHealth, NodeState, NodeStatus};
 use weft_api::problem::{Problem, Severity};
 use weft_api::status::Status;
 
-use super::clean;
-use super::overview::{label, short, sorted};
 use super::table::rounded;
+use super::{clean, node_label, short};
 
 /// The number of absent nodes, or of similar problems of this node, up to which each has its own entry.
 const MAX_SEPARATE: usize = 3;
@@ -30,7 +29,10 @@ pub(crate) fn problems(status: &Status, nodes: &[NodeStatus]) -> Vec<String> {
         for (_, group) in
             reports.extract_if(.., |(health, _)| health.ready && health.problems == [code])
         {
-            line.push_str(&format!("\n  Also reported by {}", few(group.into_iter().map(label))));
+            line.push_str(&format!(
+                "\n  Also reported by {}",
+                few(group.into_iter().map(node_label))
+            ));
         }
         lines.push(line);
     }
@@ -44,6 +46,20 @@ pub(crate) fn problems(status: &Status, nodes: &[NodeStatus]) -> Vec<String> {
 /// Returns whether a node reports that it is not ready, or has problems.
 pub(crate) fn is_unhealthy(node: &NodeStatus) -> bool {
     node.health.as_ref().is_some_and(|health| !health.is_good())
+}
+
+/// Returns the nodes in the order of their states, those with problems first.
+pub(super) fn sorted(nodes: &[NodeStatus]) -> impl Iterator<Item = &NodeStatus> {
+    nodes.iter().sorted_by_key(|node| {
+        (
+            node.state,
+            !is_unhealthy(node),
+            node.via.is_none(),
+            &node.nickname,
+            &node.peer,
+            &node.address,
+        )
+    })
 }
 
 /// Returns the line about nodes with this health, unless it is good.
@@ -129,10 +145,10 @@ fn absence(status: &Status, group: &[&NodeStatus], absent: &[&NodeStatus]) -> Op
     let (node, more) = group.split_first()?;
     let since = node.since_s.filter(|_| more.is_empty()).map(Duration::from_secs);
     let since = since.map_or(String::new(), |since| format!(" for {}", rounded(since)));
-    let title = few(group.iter().map(|node| label(node)));
+    let title = few(group.iter().map(|node| node_label(node)));
     let detail = clean(node.detail.as_deref().unwrap_or("no node is connected to it"));
     let (fix, name) = match status.kubernetes {
-        Some(_) => ("kubectl delete node", label(node)),
+        Some(_) => ("kubectl delete node", node_label(node)),
         None => {
             let alike = absent.iter().copied().filter(|other| other.state == node.state);
             ("weft member remove", unique_name(node, alike))
@@ -160,5 +176,5 @@ fn absence(status: &Status, group: &[&NodeStatus], absent: &[&NodeStatus]) -> Op
 /// Returns a name for commands that tells a node from its namesakes.
 fn unique_name<'a>(node: &NodeStatus, all: impl Iterator<Item = &'a NodeStatus>) -> String {
     let is_shared = all.filter(|other| other.nickname == node.nickname).count() > 1;
-    node.peer.as_deref().filter(|_| is_shared).map_or_else(|| label(node), short)
+    node.peer.as_deref().filter(|_| is_shared).map_or_else(|| node_label(node), short)
 }

@@ -9,19 +9,20 @@ use weft_api::path;
 use weft_api::peers::{RemoveReply, RemoveRequest};
 use weft_client::{Client, DEFAULT_TIMEOUT};
 
-use super::args::RmpeerArgs;
-use super::{Failure, POLL_INTERVAL, members, output, render};
+use super::order;
+use crate::args::RmpeerArgs;
+use crate::{Failure, POLL_INTERVAL, output, render};
 
 /// The time to wait for the acknowledgements of the other nodes, which take a moment if the nodes
 /// are reachable.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Requests the removals, waits a short time for their completion, and prints their state.
-pub(super) async fn rmpeer(client: &Client, args: &RmpeerArgs) -> Result<(), Failure> {
+pub(crate) async fn remove(client: &Client, args: &RmpeerArgs) -> Result<(), Failure> {
     let request = RemoveRequest { peers: args.names.clone(), force: args.force };
     if let Some(file) = &args.secret_file {
         let remove = Some(request.clone());
-        members::order(client, &OrdersRequest { remove, ..Default::default() }, file).await?;
+        order(client, &OrdersRequest { remove, ..Default::default() }, file).await?;
     }
     let reply: RemoveReply = client.post(path::REMOVE, &request, DEFAULT_TIMEOUT).await?;
     let mut removals = reply.removals;
