@@ -166,6 +166,11 @@ pub(crate) fn part<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..)?.first_chunk().copied()
 }
 
+/// Writes `value` at offset `at`.
+pub(crate) fn put<const N: usize>(bytes: &mut [u8], at: usize, value: [u8; N]) -> Option<()> {
+    bytes.get_mut(at..)?.first_chunk_mut().map(|place| *place = value)
+}
+
 /// The length of an ARP packet for IPv4 over Ethernet, in bytes.
 pub(crate) const ARP_LEN: usize = 28;
 

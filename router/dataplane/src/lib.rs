@@ -24,6 +24,7 @@ pub mod fuzzing;
 #[doc(hidden)]
 pub mod gauge;
 mod groups;
+mod hop;
 mod kernel_probe;
 mod nd;
 mod networks;
@@ -41,12 +42,11 @@ pub use arrivals::Arrivals;
 pub use classify::{Action, classify};
 pub use counters::{Counters, DropReason, Drops, PeerTraffic, Traffic, Upkeep};
 pub use ecn::ECN_BITS;
+pub use hop::{Hop, PeerSlot};
 pub use nd::Solicitation;
 pub use networks::{Expected, Gateways, NetworksSpec};
 pub use reassembly::{Fragment, Reassembly};
-pub use tables::{
-    Hop, Outer, PathSize, PeerPath, PeerSlot, RangeHop, RxSession, Tables, TablesSpec,
-};
+pub use tables::{Outer, PathSize, PeerPath, RangeHop, RxSession, Tables, TablesSpec};
 pub use tunnel::Tunnel;
 pub use worker::priority::Scheduling;
 pub use worker::{

@@ -12,7 +12,7 @@ use weft_layout::Mac;
 
 use crate::frame::part;
 use crate::ranges::PrefixMap;
-use crate::{Arrivals, Hop, PeerPath, PeerSlot};
+use crate::{Arrivals, Hop, PeerSlot};
 
 const TCP: u8 = 6;
 const UDP: u8 = 17;
@@ -141,12 +141,12 @@ pub(crate) struct Networks {
 }
 
 impl Networks {
-    pub(crate) fn new(spec: NetworksSpec, peers: &[PeerPath]) -> Self {
+    pub(crate) fn new(spec: NetworksSpec, peers: impl Iterator<Item = PeerName>) -> Self {
         Self {
             routed: PrefixMap::new(&spec.routed),
             adjacent: PrefixMap::new(&spec.adjacent),
             served: PrefixMap::new(&spec.served),
-            hashes: peers.iter().map(|peer| spec.arrivals.hash_of_peer(&peer.name)).collect(),
+            hashes: peers.map(|peer| spec.arrivals.hash_of_peer(&peer)).collect(),
             gateways: spec.gateways,
             exit_elsewhere: spec.exit_elsewhere,
             remote_exit_users: spec.remote_exit_users,

@@ -14,26 +14,10 @@ use weft_layout::Mac;
 
 use crate::PeerTraffic;
 use crate::frame::{Content, Frame};
+use crate::hop::{Hop, PeerSlot};
 use crate::networks::{Networks, NetworksSpec};
 use crate::ranges::{Key, RangeMap};
 use crate::tunnel::Tunnel;
-
-/// The index of a peer in [`TablesSpec::peers`].
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct PeerSlot(pub usize);
-
-/// The destination of packets to an address.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Hop {
-    /// The address is on this node, and the bridge delivers the packet.
-    Local,
-    /// The packet goes to this peer.
-    Peer(PeerSlot),
-    /// The packet waits until there is a session with the node at this place of [`TablesSpec::awaited`].
-    Awaited(usize),
-    /// No node owns the address, or its owner is unreachable.
-    Unreachable,
-}
 
 /// The destination of the addresses from `start` to `end`, both included. Where ranges overlap, the narrowest one
 /// applies. A range is ignored if its ends have different families or are in the wrong order.
@@ -329,7 +313,7 @@ impl Tables {
             generation,
             v4,
             v6,
-            networks: Networks::new(networks, &peers),
+            networks: Networks::new(networks, peers.iter().map(|peer| peer.name)),
             peers,
             slots,
             awaited,

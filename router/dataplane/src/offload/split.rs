@@ -6,7 +6,7 @@ use super::checksum;
 use super::checksum::replaced;
 use super::layout::{Layout, Protocol};
 use super::vnet::{SegmentSize, VnetHeader, partial_checksum_header};
-use crate::frame::part;
+use crate::frame::{part, put};
 
 /// The TCP flags that only the last segment of a GSO frame has: FIN and PSH.
 pub(super) const LAST_ONLY: u8 = 0x09;
@@ -107,8 +107,4 @@ pub(super) fn word16(bytes: &[u8], at: usize) -> Option<u16> {
 
 pub(super) fn word32(bytes: &[u8], at: usize) -> Option<u32> {
     part(bytes, at).map(u32::from_be_bytes)
-}
-
-pub(super) fn put<const N: usize>(bytes: &mut [u8], at: usize, value: [u8; N]) -> Option<()> {
-    bytes.get_mut(at..)?.first_chunk_mut().map(|place| *place = value)
 }

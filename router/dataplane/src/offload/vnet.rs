@@ -5,9 +5,8 @@ use weft_netio::tap::VNET_HEADER_LEN;
 
 use super::checksum;
 use super::layout::{Layout, Protocol};
-use super::split::put;
 use crate::DropReason;
-use crate::frame::part;
+use crate::frame::{part, put};
 
 /// The checksum is partial: it holds only the sum of the pseudo-header.
 const NEEDS_CSUM: u8 = 1;

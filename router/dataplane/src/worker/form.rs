@@ -11,10 +11,12 @@ use weft_forwarding::{ETHERNET_LEN, FRAME_OVERHEAD};
 use weft_layout::mac_for;
 use weft_netio::tap::VNET_HEADER_LEN;
 
-use super::payload::Kind;
 use crate::DropReason;
 use crate::frame::{ethertype, part};
 use crate::offload::{COMPLETE, VnetHeader, partial_header_of};
+
+/// The first byte of a payload with a whole frame.
+pub(super) const WHOLE: u8 = 0x01;
 
 /// The length of one MAC address, and of both.
 const MAC_LEN: usize = 6;
@@ -80,7 +82,7 @@ impl Form {
         let Self::Compact { macs } = self else {
             let (kind, body) = packet.get_mut(HEADER_LEN..)?.split_first_mut()?;
             let (header, frame) = body.split_first_chunk_mut()?;
-            (*kind, *header) = (Kind::Frame as u8, write(frame.get_mut(..len)?)?);
+            (*kind, *header) = (WHOLE, write(frame.get_mut(..len)?)?);
             return Some(());
         };
         // The Ethernet header lands in the packet's header, which sealing overwrites.

@@ -20,7 +20,7 @@ const _: () = assert!(FRAME_OVERHEAD == SEAL_OVERHEAD + VNET_HEADER_LEN);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub(super) enum Kind {
-    Frame = 0x01,
+    Frame = form::WHOLE,
     ProbeRequest = 0x02,
     ProbeReply = 0x03,
     UrgentRequest = 0x04,
