@@ -26,6 +26,7 @@ use std::time::Duration;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{ArgAction, Args};
 use ipnet::IpNet;
+use weft_api::diagnosis::Diagnosis;
 use weft_crypto::{JoinToken, SuitePolicy};
 use weft_forwarding::Transport;
 use weft_gossip::ipam::Init;
@@ -37,7 +38,7 @@ pub use peer::{PeerAddr, PeerAddrError};
 pub use proxy::{Proxy, ProxySetting};
 pub use reread::{Reread, Values};
 pub use resolve::read_secrets;
-pub use resolve::{MAX_FILE, Problems, Sources};
+pub use resolve::{MAX_FILE, Sources};
 pub use value::{AutoOr, DnsMode, NodeTraffic, OffOr, PolicyEstablished, Ranges};
 pub use value::{join_token, ranges, spare_ranges};
 
@@ -49,6 +50,11 @@ const PODS: &str = "Connect Pods";
 const NETWORKS: &str = "Connect other networks";
 const SPEED: &str = "Choose encryption and speed";
 const KUBERNETES: &str = "Run on Kubernetes";
+
+/// All problems in the sources, one line each; never empty. They do not contain the secret.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .0.iter().map(Diagnosis::to_string).collect::<Vec<_>>().join("\n"))]
+pub struct Problems(pub Vec<Diagnosis>);
 
 /// The validated settings of `weft launch`. Nothing in it was checked with the kernel.
 ///

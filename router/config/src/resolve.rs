@@ -17,7 +17,7 @@ use weft_forwarding::Metered;
 use weft_input::{Nickname, ReadError, Subdomain, for_shell, is_keyword, read_text};
 use zeroize::Zeroizing;
 
-use super::{Config, Values, value};
+use super::{Config, Problems, Values, value};
 
 /// The environment variable with the secret itself. It is no flag and no key of the file, because
 /// every user can read a process's arguments, and people copy configuration files.
@@ -46,11 +46,6 @@ pub struct Sources<'a> {
     /// The host's name, which is the default nickname.
     pub hostname: String,
 }
-
-/// All problems in the sources, one line each; never empty. They do not contain the secret.
-#[derive(Debug, thiserror::Error)]
-#[error("{}", .0.iter().map(Diagnosis::to_string).collect::<Vec<_>>().join("\n"))]
-pub struct Problems(pub Vec<Diagnosis>);
 
 impl Config {
     /// Determines all settings and the secrets. Reads only the configuration file and the secret's

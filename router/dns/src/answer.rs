@@ -9,8 +9,8 @@ use domain::base::{Message, MessageBuilder, Name, Rtype, Serial, StaticCompresso
 use domain::rdata::{A, Aaaa, Ptr, Soa, Srv, ZoneRecordData};
 use ipnet::IpNet;
 
-use crate::members::Viewer;
-use crate::names::{Named, Names, Place, labels_from_root, text_of};
+use crate::named::{Named, Viewer};
+use crate::names::{Names, Place, labels_from_root, text_of};
 use crate::relay::{MAX_UDP, OPT_LEN, error, has_invalid_edns, udp_limit};
 
 /// The time for which an answer may be cached. Pods come and go, and nodes fail.

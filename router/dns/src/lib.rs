@@ -15,7 +15,7 @@
 mod answer;
 mod foreign;
 mod host_files;
-mod members;
+mod named;
 mod names;
 mod relay;
 #[cfg(test)]
@@ -26,6 +26,6 @@ pub use foreign::{
     address_query, addresses, grow_older, has_records, is_answer, is_failure, lifetime, question,
 };
 pub use host_files::{HostsFile, ResolvConf};
-pub use members::{Member, Network, is_host_name};
-pub use names::{Domain, Named, Names, Port, given_name};
+pub use named::{Member, Named, Network, Port, given_name, is_host_name};
+pub use names::{Domain, Names};
 pub use relay::{MAX_UDP, answer_for, plain_query, without_edns};

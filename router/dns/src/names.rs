@@ -9,10 +9,7 @@ use domain::base::Name;
 use domain::base::name::{Label, ToLabelIter};
 use ipnet::IpNet;
 
-use crate::members::{Aliases, Member, Viewer};
-
-/// The maximum length of a label in bytes (RFC 1035, section 2.3.4).
-const MAX_LABEL: usize = 63;
+use crate::named::{Named, Network, Viewer, is_label};
 
 /// The maximum number of names that are remembered after their last host has gone.
 const MAX_VACANT: usize = 4096;
@@ -59,54 +56,6 @@ impl fmt::Display for Domain {
     }
 }
 
-/// Returns whether this can be one label of a name. Case does not matter.
-pub(crate) fn is_label(label: &str) -> bool {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-    !label.is_empty() && label.len() <= MAX_LABEL && label.bytes().all(plain)
-}
-
-/// Checks a name that an operator gives to a Pod, and returns it in lower case.
-///
-/// # Errors
-/// The reason, as text.
-pub fn given_name(text: &str) -> Result<String, &'static str> {
-    let name = text.to_ascii_lowercase();
-    // A label of Kubernetes has the same limit.
-    if name.len() > MAX_LABEL || !name.split('.').all(is_label) {
-        return Err("must have at most 63 letters, digits, hyphens and dots, such as web");
-    }
-    match name.rsplit('.').next() {
-        Some("pod" | "node") => {
-            Err("must not end with pod or node, which contain the names of Pods and nodes")
-        }
-        _ => Ok(name),
-    }
-}
-
-/// A Pod or a node with its names.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Named {
-    /// The names below the domain. The first one is the answer to reverse queries. Invalid names are ignored.
-    pub names: Vec<String>,
-    /// The addresses.
-    pub addresses: Vec<IpAddr>,
-    /// The named ports.
-    pub ports: Vec<Port>,
-    /// The networks of its container, if it has any.
-    pub member: Option<Box<Member>>,
-}
-
-/// A named port.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Port {
-    /// The name.
-    pub name: String,
-    /// The protocol in lower case, such as `tcp`.
-    pub protocol: &'static str,
-    /// The number.
-    pub number: u16,
-}
-
 /// All names of a mesh. Each host has an ID of type `Id`, under which it can be replaced.
 #[derive(Debug)]
 pub struct Names<Id> {
@@ -117,7 +66,7 @@ pub struct Names<Id> {
     /// The hosts of each name. The keys have their labels in reverse order, so that names below another one follow it.
     by_name: BTreeMap<String, Vec<Id>>,
     by_address: BTreeMap<IpAddr, Vec<Id>>,
-    pub(crate) aliases: Aliases<Id>,
+    aliases: Aliases<Id>,
     /// The keys of names that were given within a namespace, and that nobody has now. A project whose `db` is down must
     /// not resolve the name to the `db` of another project.
     vacant: BTreeSet<String>,
@@ -246,7 +195,29 @@ impl<Id: Ord + Clone> Names<Id> {
         exists.then(Vec::new)
     }
 
-    pub(crate) fn host(&self, id: &Id) -> Option<&Named> {
+    pub(crate) fn viewer(&self, client: IpAddr, is_host: bool) -> Viewer<'_> {
+        Viewer { pod: self.hosts_at(client).find(|it| it.member.is_some()), is_host }
+    }
+
+    /// Returns the Pods that a name in lower case stands for in the client's networks, and whether that network is open. The name
+    /// is an alias, or an alias with the name of its network. As with Docker, the first network that has it counts.
+    pub(crate) fn find_alias(&self, viewer: Viewer<'_>, name: &str) -> Option<(Vec<&Named>, bool)> {
+        let networks = viewer.pod?.networks();
+        let splits = name.rmatch_indices('.').map(|(at, _)| name.split_at(at));
+        std::iter::once((name, "")).chain(splits).find_map(|(alias, rest)| {
+            let ids = self.aliases.0.get(alias)?;
+            let is_meant = |it: &&Network| {
+                rest.strip_prefix('.').is_none_or(|name| name.eq_ignore_ascii_case(&it.name))
+            };
+            networks.clone().filter(is_meant).find_map(|network| {
+                let hosts = ids.iter().filter_map(|id| self.host(id));
+                let hosts: Vec<_> = hosts.filter(|it| it.has_address_in(network)).collect();
+                (!hosts.is_empty()).then_some((hosts, network.is_open))
+            })
+        })
+    }
+
+    fn host(&self, id: &Id) -> Option<&Named> {
         self.hosts.get(id)
     }
 
@@ -272,15 +243,35 @@ impl<Id: Ord + Clone> Names<Id> {
     }
 }
 
+/// The hosts of each alias, in any network.
+#[derive(Debug)]
+struct Aliases<Id>(BTreeMap<String, Vec<Id>>);
+
+impl<Id: Ord + Clone> Aliases<Id> {
+    fn new() -> Self {
+        Self(BTreeMap::new())
+    }
+
+    fn add(&mut self, id: &Id, host: &Named) {
+        let aliases = host.member.iter().flat_map(|it| &it.aliases);
+        aliases.for_each(|alias| insert(&mut self.0, alias.clone(), id));
+    }
+
+    fn remove(&mut self, id: &Id, host: &Named) {
+        let aliases = host.member.iter().flat_map(|it| &it.aliases);
+        aliases.for_each(|alias| remove(&mut self.0, alias, id));
+    }
+}
+
 /// Adds a host to an index. Most keys have one host, so a sorted list takes much less memory than a set.
-pub(crate) fn insert<K: Ord, Id: Ord + Clone>(index: &mut BTreeMap<K, Vec<Id>>, key: K, id: &Id) {
+fn insert<K: Ord, Id: Ord + Clone>(index: &mut BTreeMap<K, Vec<Id>>, key: K, id: &Id) {
     let ids = index.entry(key).or_insert_with(|| vec![id.clone()]);
     if let Err(at) = ids.binary_search(id) {
         ids.insert(at, id.clone());
     }
 }
 
-pub(crate) fn remove<K: Ord, Id: Ord>(index: &mut BTreeMap<K, Vec<Id>>, key: &K, id: &Id) {
+fn remove<K: Ord, Id: Ord>(index: &mut BTreeMap<K, Vec<Id>>, key: &K, id: &Id) {
     if let Some(ids) = index.get_mut(key) {
         if let Ok(at) = ids.binary_search(id) {
             ids.remove(at);

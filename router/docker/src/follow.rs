@@ -12,7 +12,7 @@ use weft_api::problem::{Code, Problem};
 use weft_layout::host_ifname;
 
 use crate::api::{Details, EndpointSettings};
-use crate::join::{endpoint_of, is_further, short_id};
+use crate::ifname::{endpoint_of, is_further, short_id};
 use crate::{Driver, Outcome};
 
 /// The task that reads Docker's events.

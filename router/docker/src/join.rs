@@ -17,28 +17,9 @@ use weft_client::ATTACH_TIMEOUT;
 use weft_wiring::InterfacePlan;
 
 use crate::api::{Container, Network};
+use crate::ifname::{FURTHER, OF_DOCKER, endpoint_of, is_further, short_id};
 use crate::network::{EndpointCall, addresses};
 use crate::{Driver, Outcome, refuse};
-
-/// The beginnings of the names of interfaces: those that Docker sets up and renames, and further ones.
-const OF_DOCKER: &str = "ep-";
-const FURTHER: &str = "wf-";
-
-/// Returns the part of an endpoint's ID that the name of its interface has.
-pub(crate) fn short_id(id: &str) -> &str {
-    id.get(..12).unwrap_or(id)
-}
-
-/// Returns the short ID of an attachment's endpoint.
-pub(crate) fn endpoint_of(attachment: &Attachment) -> Option<&str> {
-    let is_of_docker = Runtime::of(attachment.network.as_deref()) == Some(Runtime::Docker);
-    attachment.ifname.get(OF_DOCKER.len()..).filter(|_| is_of_docker)
-}
-
-pub(crate) fn is_further(attachment: &Attachment) -> bool {
-    attachment.ifname.starts_with(FURTHER)
-}
-
 impl Driver {
     /// Attaches a container. Its interface exists only when the rules for its networks and labels are in force.
     pub(crate) async fn join(self: &Arc<Self>, call: EndpointCall) -> Outcome {

@@ -14,6 +14,7 @@
 mod api;
 mod follow;
 mod host;
+mod ifname;
 mod ipam;
 mod join;
 mod listeners;

@@ -11,7 +11,7 @@ use weft_api::attach::Attachment;
 use weft_api::container::{ISOLATE, Membership};
 use weft_layout::{Mac, mac_for};
 
-use crate::join::{endpoint_of, short_id};
+use crate::ifname::{endpoint_of, short_id};
 use crate::{DRIVER, Driver, Outcome, or_default, refuse};
 
 /// The beginning of the options that Docker sets itself.

@@ -12,7 +12,7 @@ use weft_api::attach::{Attachment, ChangeRequest};
 use weft_api::problem::Code;
 use weft_api::publish::{PortProtocol, PublishedPort};
 
-use crate::join::{endpoint_of, short_id};
+use crate::ifname::{endpoint_of, short_id};
 use crate::listeners::{Listeners, check_free};
 use crate::network::EndpointCall;
 use crate::{Driver, DriverError, Outcome, refuse};

@@ -16,7 +16,7 @@ use weft_api::container::{KeptAddress, Runtime};
 use weft_api::path;
 
 use crate::api::Details;
-use crate::join::{endpoint_of, short_id};
+use crate::ifname::{endpoint_of, short_id};
 use crate::{Driver, LATER, Outcome, socket_path};
 
 /// The time for which calls wait for the API of a Docker that has just appeared. One that has started long ago answers at once.

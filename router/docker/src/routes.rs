@@ -15,7 +15,7 @@ use weft_api::problem::Code;
 use weft_layout::host_ifname;
 use weft_wiring::{Container, Members, Routes};
 
-use crate::join::{endpoint_of, is_further};
+use crate::ifname::{endpoint_of, is_further};
 use crate::{Driver, Outcome, refuse};
 
 /// The pause between two attempts to enter a namespace, and the time after which they end. Before version 28, Docker creates it

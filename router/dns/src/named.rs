@@ -1,16 +1,64 @@
-//! The names that containers have within their networks, and the Pods that a client may learn of.
+//! A Pod or a node with its names and networks, and the Pods that a client may learn of.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use crate::names::{Named, Names, insert, is_label, remove};
+/// The maximum length of a label in bytes (RFC 1035, section 2.3.4).
+const MAX_LABEL: usize = 63;
 
 /// The maximum length of a name without its last dot (RFC 1035, section 2.3.4).
 const MAX_NAME: usize = 253;
 
+/// Returns whether this can be one label of a name. Case does not matter.
+pub(crate) fn is_label(label: &str) -> bool {
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    !label.is_empty() && label.len() <= MAX_LABEL && label.bytes().all(plain)
+}
+
+/// Checks a name that an operator gives to a Pod, and returns it in lower case.
+///
+/// # Errors
+/// The reason, as text.
+pub fn given_name(text: &str) -> Result<String, &'static str> {
+    let name = text.to_ascii_lowercase();
+    // A label of Kubernetes has the same limit.
+    if name.len() > MAX_LABEL || !name.split('.').all(is_label) {
+        return Err("must have at most 63 letters, digits, hyphens and dots, such as web");
+    }
+    match name.rsplit('.').next() {
+        Some("pod" | "node") => {
+            Err("must not end with pod or node, which contain the names of Pods and nodes")
+        }
+        _ => Ok(name),
+    }
+}
+
 /// Returns whether a container can have this name in a network.
 pub fn is_host_name(name: &str) -> bool {
     name.len() <= MAX_NAME && name.split('.').all(is_label)
+}
+
+/// A Pod or a node with its names.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Named {
+    /// The names below the domain. The first one is the answer to reverse queries. Invalid names are ignored.
+    pub names: Vec<String>,
+    /// The addresses.
+    pub addresses: Vec<IpAddr>,
+    /// The named ports.
+    pub ports: Vec<Port>,
+    /// The networks of its container, if it has any.
+    pub member: Option<Box<Member>>,
+}
+
+/// A named port.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Port {
+    /// The name.
+    pub name: String,
+    /// The protocol in lower case, such as `tcp`.
+    pub protocol: &'static str,
+    /// The number.
+    pub number: u16,
 }
 
 /// A network of a container.
@@ -38,7 +86,7 @@ pub struct Member {
 }
 
 impl Named {
-    fn networks(&self) -> impl Iterator<Item = &Network> + Clone {
+    pub(crate) fn networks(&self) -> impl Iterator<Item = &Network> + Clone {
         self.member.iter().flat_map(|member| &member.networks)
     }
 
@@ -46,7 +94,7 @@ impl Named {
         self.networks().filter(|it| it.is_own)
     }
 
-    fn has_address_in(&self, network: &Network) -> bool {
+    pub(crate) fn has_address_in(&self, network: &Network) -> bool {
         self.own_networks().any(|it| it.name == network.name && it.is_open == network.is_open)
     }
 
@@ -55,33 +103,13 @@ impl Named {
     }
 }
 
-/// The hosts of each alias, in any network.
-#[derive(Debug)]
-pub(crate) struct Aliases<Id>(BTreeMap<String, Vec<Id>>);
-
-impl<Id: Ord + Clone> Aliases<Id> {
-    pub(crate) fn new() -> Self {
-        Self(BTreeMap::new())
-    }
-
-    pub(crate) fn add(&mut self, id: &Id, host: &Named) {
-        let aliases = host.member.iter().flat_map(|it| &it.aliases);
-        aliases.for_each(|alias| insert(&mut self.0, alias.clone(), id));
-    }
-
-    pub(crate) fn remove(&mut self, id: &Id, host: &Named) {
-        let aliases = host.member.iter().flat_map(|it| &it.aliases);
-        aliases.for_each(|alias| remove(&mut self.0, alias, id));
-    }
-}
-
 /// The part of the mesh that a client sees.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Viewer<'a> {
     /// Its Pod, if that is on networks.
-    pod: Option<&'a Named>,
+    pub(crate) pod: Option<&'a Named>,
     /// Whether it is the host of this server, which sees all.
-    is_host: bool,
+    pub(crate) is_host: bool,
 }
 
 impl Viewer<'_> {
@@ -109,29 +137,5 @@ impl Viewer<'_> {
     pub(crate) fn name_of(self, pod: &Named) -> Option<String> {
         let name = format!("{}.{}", pod.member.as_ref()?.name, self.common_network(pod)?.name);
         is_host_name(&name).then_some(name)
-    }
-}
-
-impl<Id: Ord + Clone> Names<Id> {
-    pub(crate) fn viewer(&self, client: IpAddr, is_host: bool) -> Viewer<'_> {
-        Viewer { pod: self.hosts_at(client).find(|it| it.member.is_some()), is_host }
-    }
-
-    /// Returns the Pods that a name in lower case stands for in the client's networks, and whether that network is open. The name
-    /// is an alias, or an alias with the name of its network. As with Docker, the first network that has it counts.
-    pub(crate) fn find_alias(&self, viewer: Viewer<'_>, name: &str) -> Option<(Vec<&Named>, bool)> {
-        let networks = viewer.pod?.networks();
-        let splits = name.rmatch_indices('.').map(|(at, _)| name.split_at(at));
-        std::iter::once((name, "")).chain(splits).find_map(|(alias, rest)| {
-            let ids = self.aliases.0.get(alias)?;
-            let is_meant = |it: &&Network| {
-                rest.strip_prefix('.').is_none_or(|name| name.eq_ignore_ascii_case(&it.name))
-            };
-            networks.clone().filter(is_meant).find_map(|network| {
-                let hosts = ids.iter().filter_map(|id| self.host(id));
-                let hosts: Vec<_> = hosts.filter(|it| it.has_address_in(network)).collect();
-                (!hosts.is_empty()).then_some((hosts, network.is_open))
-            })
-        })
     }
 }
