@@ -298,6 +298,9 @@ pub struct NetworkRow {
     pub metered: bool,
 }
 
+/// The kind of the shared objects that contain an [`Exit`].
+pub const EXIT_KIND: &str = "Exit";
+
 /// The Pods whose traffic to the Internet leaves through certain nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -20,9 +20,9 @@ use weft_policy::Cluster;
 use super::membership::publish_statements;
 use super::mesh::RttLookup;
 use super::pods::{ATTACH_DEADLINE, AttachCall, apply_description, check_request, shorten_names};
-use super::policy::{check_attachment, check_publishable};
 use super::{Caller, Engine, Output};
 use crate::errors::{conflict, not_found, not_ready};
+use crate::pods::forms::{check_attachment, check_publishable};
 use crate::saved::SavedTargets;
 
 impl Engine {

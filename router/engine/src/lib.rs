@@ -92,8 +92,7 @@ use membership::Membership;
 pub use membership::tokens::{describe_token, reusable_tokens, token_members};
 pub use membership::{SavedMembership, plan_orders, reset_notes, statement_log};
 pub use mesh::{
-    Fault, LinkDecision, LinkInfo, Listening, Mesh, PeerLink, PeerPaths, Presence, SavedClaims,
-    SharedSettings,
+    Fault, LinkDecision, LinkInfo, Mesh, PeerLink, PeerPaths, Presence, SavedClaims, SharedSettings,
 };
 pub use names::{Directory, distant_names, pod_names};
 pub use naming::resolve;
@@ -105,7 +104,7 @@ pub use policy::Policy;
 pub use saved::{Kind, Machine, Place, SavedPeers, SavedStart, SavedTargets};
 use saving::Saving;
 pub use settings::CALLERS_TIME;
-pub use settings::{KubernetesSettings, NodeTraffic, Settings};
+pub use settings::{KubernetesSettings, Listening, NodeTraffic, Settings};
 pub use tables::{PlannedLink, TablePlan};
 use traffic::Traffic;
 pub use traffic::{KernelTraffic, LinkTraffic, TrafficCounters};

@@ -77,11 +77,20 @@ pub struct Settings {
     /// The targets of the command line and of the join token.
     pub launch_peers: BTreeSet<String>,
     /// The place at which this node accepts streams, if it does.
-    pub listening: Option<crate::Listening>,
+    pub listening: Option<Listening>,
     /// Warnings about the configuration, for `weft status`.
     pub warnings: Vec<Problem>,
     /// The settings of API mode, in which policies and Pods come from the Kubernetes API; `None` outside of it.
     pub kubernetes: Option<KubernetesSettings>,
+}
+
+/// This node as a listener.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Listening {
+    /// Others reach it at this port of its own addresses.
+    Port(u16),
+    /// Others reach it at this URL.
+    Url(String),
 }
 
 impl Settings {

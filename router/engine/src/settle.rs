@@ -6,7 +6,7 @@ use tracing::{debug, warn};
 use weft_api::attach::Attachment;
 use weft_gossip::{Event, Time};
 
-use crate::policy::{local_pod, with_siblings};
+use crate::pods::forms::{local_pod, with_siblings};
 use crate::{ApiMode, Engine, Output};
 
 impl Engine {

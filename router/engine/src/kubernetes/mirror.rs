@@ -18,10 +18,7 @@ use weft_policy::{MAX_LIST, Peer, TierPolicy, Tiers};
 
 use super::ApiMode;
 use super::cache::{POLICY_RESOURCES, key_of};
-use crate::policy::parse::PolicyObject;
-
-/// The annotation of the copies.
-const ANNOTATION: &str = "weft.network/copy-of";
+use crate::policy::parse::{COPY_ANNOTATION, PolicyObject, is_mirrored};
 
 /// The beginning of the names of the policies' copies. It keeps them apart from the members' own policies.
 const PREFIX: &str = "kubernetes.";
@@ -49,12 +46,6 @@ impl Mirror {
     pub(super) fn poll_timeout(&self) -> Option<Time> {
         self.due
     }
-}
-
-/// Returns whether the body of a shared object is that of a copy.
-pub(crate) fn is_mirrored(body: &[u8]) -> bool {
-    let value = serde_json::from_slice::<Value>(body).unwrap_or_default();
-    value.pointer("/metadata/annotations").is_some_and(|it| it.get(ANNOTATION).is_some())
 }
 
 impl ApiMode {
@@ -163,7 +154,7 @@ impl ApiMode {
             if let Some(metadata) = value.get_mut("metadata").and_then(Value::as_object_mut) {
                 metadata.remove("creationTimestamp");
                 metadata.insert("name".to_owned(), json!(key.name));
-                metadata.insert("annotations".to_owned(), json!({ANNOTATION: "kubernetes"}));
+                metadata.insert("annotations".to_owned(), json!({COPY_ANNOTATION: "kubernetes"}));
             }
             (key, value.to_string().into_bytes())
         });
@@ -193,7 +184,7 @@ fn spell_out_nodes(value: &mut Value, policy: &TierPolicy, tiers: &Tiers) {
         peers.extend(networks.chunks(MAX_LIST).map(|it| json!({"networks": it})));
         if peers.is_empty() {
             // A rule needs a peer, and no host has this label.
-            peers.push(json!({"nodes": {"matchLabels": {ANNOTATION: "none"}}}));
+            peers.push(json!({"nodes": {"matchLabels": {COPY_ANNOTATION: "none"}}}));
         }
     }
 }

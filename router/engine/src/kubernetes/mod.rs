@@ -54,7 +54,6 @@ use cache::{Cache, POLICY_RESOURCES};
 use deleted_nodes::NodePeers;
 use isolation::Isolation;
 use mirror::Mirror;
-pub(crate) use mirror::is_mirrored;
 use node_status::NodeStatus;
 use nodes::Nodes;
 use origin::{StateOrigin, VerifiedOrigin};

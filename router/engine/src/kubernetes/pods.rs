@@ -18,7 +18,7 @@ use weft_policy::{Pod, parse_value};
 use super::ApiMode;
 use crate::Settings;
 use crate::pods::check_prefixes;
-use crate::policy::local_pod;
+use crate::pods::forms::local_pod;
 
 /// The annotation with the UID that the runtime uses for a static Pod. The kubelet creates such a Pod itself, and the
 /// API assigns another UID to it.

@@ -70,7 +70,6 @@ use quarantine::Quarantine;
 use rejoin::Rejoin;
 pub use shared_settings::SharedSettings;
 use shut_out::Refusals;
-pub use streams::Listening;
 use streams::Streams;
 #[cfg(test)]
 pub(super) use uplink::Underlay;

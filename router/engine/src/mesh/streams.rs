@@ -22,6 +22,7 @@ use super::Mesh;
 use super::paths::PeerPaths;
 use crate::link::{URL_PREFIX, host_of_target};
 use crate::output::Output;
+use crate::settings::Listening;
 
 /// The number of listeners to which a node keeps streams, and the number of dials at the same time.
 const WANTED: usize = 2;
@@ -48,15 +49,6 @@ const PAUSES: Pauses = Pauses {
     longest: Duration::from_secs(30),
     jitter: (0.75, 1.25),
 };
-
-/// This node as a listener.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Listening {
-    /// Others reach it at this port of its own addresses.
-    Port(u16),
-    /// Others reach it at this URL.
-    Url(String),
-}
 
 /// The listeners that this node knows, by their URLs.
 #[derive(Debug, Default)]

@@ -6,7 +6,8 @@ use ipnet::IpNet;
 use weft_desired::networks::{NetworkState, OldNetwork, ServiceGateway};
 
 use super::Networks;
-use super::view::{Forwarding, Gateways};
+use super::ranking::Gateways;
+use super::view::Forwarding;
 use crate::Policy;
 
 impl Networks {

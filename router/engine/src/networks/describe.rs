@@ -11,14 +11,10 @@ use weft_policy::Pod;
 
 use super::health::describe;
 use super::view::Offer;
-use super::warnings::explain;
+use super::warnings::{explain, family_name};
 use super::{Networks, prefixes};
 use crate::naming::named;
 use crate::{Mesh, Policy};
-
-pub(super) fn family_name(address: IpAddr) -> &'static str {
-    if address.is_ipv4() { "IPv4" } else { "IPv6" }
-}
 
 fn health(evidence: Evidence) -> Health {
     Health {

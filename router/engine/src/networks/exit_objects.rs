@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use weft_api::error::ErrorBody;
-use weft_api::networks::{Exit, ExitRequest, check_prefix};
+use weft_api::networks::{EXIT_KIND, Exit, ExitRequest, check_prefix};
 use weft_api::policy::ChangeReply;
 use weft_crypto::PeerName;
 use weft_gossip::{Node, ObjectKey, Time};
@@ -13,9 +13,6 @@ use super::{Networks, require_level};
 use crate::errors::{conflict, invalid, not_found};
 use crate::output::{Caller, Output};
 use crate::{Engine, resolve};
-
-/// The kind of the shared objects.
-pub(crate) const EXIT_KIND: &str = "Exit";
 
 /// The maximum number of exits, of the nodes of one, and of its private networks. Each Pod is compared with all exits.
 const MAX_EXITS: usize = 64;

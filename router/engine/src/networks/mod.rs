@@ -46,11 +46,12 @@ use crate::errors::not_ready;
 use crate::orders::Orders;
 use crate::output::{HeldReply, Output};
 use crate::{HostAtStart, Mesh, Pods, Policy, Settings};
-pub(crate) use exit_objects::{EXIT_KIND, exits_naming_heirs};
+pub(crate) use exit_objects::exits_naming_heirs;
 pub(crate) use nodes::ClusterView;
 pub use own::SavedNetworks;
+pub use ranking::Gateways;
 use view::Offer;
-pub use view::{ExitQueries, Forwarding, Gateways};
+pub use view::{ExitQueries, Forwarding};
 
 /// The state machine of the networks outside the mesh.
 pub struct Networks {

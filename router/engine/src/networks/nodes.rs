@@ -9,7 +9,8 @@ use weft_crypto::PeerName;
 use weft_desired::networks::{NetworkState, NodeRoutes};
 use weft_gossip::{Feature, Node, Time};
 
-use super::view::{Forwarding, Gateways};
+use super::ranking::Gateways;
+use super::view::Forwarding;
 use super::{Networks, prefixes};
 use crate::{Mesh, NodeTraffic, Pods};
 

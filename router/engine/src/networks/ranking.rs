@@ -5,8 +5,7 @@ use std::cmp::Reverse;
 use weft_crypto::PeerName;
 use weft_gossip::{Evidence, Health, LinkState};
 
-use super::view::{Gateways, expected};
-use crate::Mesh;
+use crate::{Mesh, Presence};
 
 /// The classes of round-trip times up to this one, 8 ms, count as equal. A busy host causes such differences.
 const NEAR: u8 = 3;
@@ -85,6 +84,28 @@ pub(super) struct Candidate {
     pub(super) rank: Rank,
     /// Whether its connections would break at another node.
     pub(super) translates: bool,
+}
+
+/// The nodes that lead to some addresses.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Gateways {
+    /// The nodes to which packets may go now, the best one first.
+    pub chosen: Vec<PeerName>,
+    /// The nodes that may send packets from these addresses.
+    pub all: Vec<PeerName>,
+    /// The nodes that get no new flows but keep their TCP connections, each with whether it keeps its UDP streams too.
+    pub expected: Vec<(PeerName, bool)>,
+}
+
+/// Returns [`Gateways::expected`] for nodes that masquerade, so that their flows cannot move.
+fn expected(mesh: &Mesh, nodes: impl Iterator<Item = PeerName>) -> Vec<(PeerName, bool)> {
+    let states = nodes.filter_map(|node| match mesh.presence(node) {
+        Presence::Alive => mesh.is_awaited(node).then_some((node, true)),
+        Presence::Restarting => Some((node, true)),
+        Presence::Missing => Some((node, false)),
+        Presence::Gone => None,
+    });
+    states.collect()
 }
 
 /// Returns the group of these candidates, which are sorted by rank. `all` are the nodes that may send from the addresses.

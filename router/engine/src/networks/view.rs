@@ -13,8 +13,8 @@ use weft_layout::Mac;
 use super::Networks;
 use super::extent::guarded_parts;
 use super::prefixes::{covers, merged, without_longer};
-use super::ranking::{self, Candidate, Rank};
-use crate::{Mesh, Policy, Presence};
+use super::ranking::{self, Candidate, Gateways, Rank};
+use crate::{Mesh, Policy};
 
 /// The maximum number of prefixes in a mesh. Each is a route on every host.
 pub(super) const MAX_ROUTED: usize = 16_384;
@@ -45,31 +45,6 @@ pub struct ExitQueries {
     pub servers: BTreeMap<IpAddr, Vec<IpAddr>>,
     /// The addresses of the hosts that may pass queries to this one.
     pub clients: BTreeSet<IpAddr>,
-}
-
-/// The nodes that lead to some addresses.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Gateways {
-    /// The nodes to which packets may go now, the best one first.
-    pub chosen: Vec<PeerName>,
-    /// The nodes that may send packets from these addresses.
-    pub all: Vec<PeerName>,
-    /// The nodes that get no new flows but keep their TCP connections, each with whether it keeps its UDP streams too.
-    pub expected: Vec<(PeerName, bool)>,
-}
-
-/// Returns [`Gateways::expected`] for nodes that masquerade, so that their flows cannot move.
-pub(super) fn expected(
-    mesh: &Mesh,
-    nodes: impl Iterator<Item = PeerName>,
-) -> Vec<(PeerName, bool)> {
-    let states = nodes.filter_map(|node| match mesh.presence(node) {
-        Presence::Alive => mesh.is_awaited(node).then_some((node, true)),
-        Presence::Restarting => Some((node, true)),
-        Presence::Missing => Some((node, false)),
-        Presence::Gone => None,
-    });
-    states.collect()
 }
 
 impl Forwarding {

@@ -1,5 +1,7 @@
 //! The warnings about networks and exits.
 
+use std::net::IpAddr;
+
 use ipnet::IpNet;
 use weft_api::diagnosis::{Diagnosis, Fix};
 use weft_api::networks::Exit;
@@ -8,7 +10,6 @@ use weft_desired::evidence::internet;
 use weft_gossip::limits::MAX_PREFIXES;
 use weft_gossip::{Evidence, Health};
 
-use super::describe::family_name;
 use super::exit_objects::namesakes;
 use super::extent::unreachable_network;
 use super::health::describe;
@@ -245,4 +246,8 @@ pub(super) fn explain(refusal: &Refusal, offer: &Offer, mesh: &Mesh) -> Diagnosi
         Refusal::TooMany => Diagnosis::new(format!("the mesh has more than {MAX_ROUTED} prefixes"))
             .advise(FEWER_NETWORKS),
     }
+}
+
+pub(super) fn family_name(address: IpAddr) -> &'static str {
+    if address.is_ipv4() { "IPv4" } else { "IPv6" }
 }

@@ -14,8 +14,8 @@ use weft_gossip::ipam::{AllocateError, RequestId};
 use weft_gossip::{Node, Time};
 use weft_layout::mac_for;
 
-use super::attachments::{allocation_key, key_of};
-use super::disconnected::{describe_pod, is_allocated};
+use super::attachments::{allocation_key, describe_pod, key_of};
+use super::disconnected::is_allocated;
 use super::expose::Waiter;
 use super::request::{AttachCall, WaitingReply, code_of, selects};
 use super::{Caller, Pods};

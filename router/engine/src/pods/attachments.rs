@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_api::attach::Attachment;
+use weft_api::container::Runtime;
 use weft_gossip::Saved;
 use weft_gossip::ipam::RequestId;
+use weft_layout::host_ifname;
 
 use crate::saved::to_json;
 
@@ -207,4 +209,21 @@ pub(super) fn key_of(attachment: &Attachment) -> AttachmentKey {
 /// last slash separates the two parts.
 pub(crate) fn allocation_key((container, ifname): &AttachmentKey) -> String {
     format!("{container}/{ifname}")
+}
+
+/// Returns a description of an attachment for people: `Pod shop/web (eth0 of 5f0c2b...)`, or `eth0 of 5f0c2b...` if the
+/// Pod's name is unknown.
+pub(super) fn describe_pod(attachment: &Attachment) -> String {
+    let (container, ifname) = (&attachment.container, &attachment.ifname);
+    match &attachment.pod {
+        Some(pod) => match Runtime::of(attachment.network.as_deref()) {
+            Some(_) => format!("container {pod}"),
+            None => format!("Pod {}/{pod} ({ifname} of {container})", attachment.namespace()),
+        },
+        None => format!("{ifname} of {container}"),
+    }
+}
+
+pub(super) fn port_name(attachment: &Attachment) -> String {
+    host_ifname(&attachment.container, &attachment.ifname)
 }

@@ -7,12 +7,12 @@ use weft_api::error::ErrorBody;
 
 use super::attachments::key_of;
 use super::container::{apply_state, name_labels};
+use super::forms::check_attachment;
 use super::request::WaitingReply;
 use super::syntax::{check_label, name_label};
 use super::{Caller, Output, Pods};
 use crate::errors::{conflict, invalid, not_found};
 use crate::naming::find_pod;
-use crate::policy::check_attachment;
 
 /// The advice if this node does not have the Pod that a request names.
 const ON_OTHER_NODE: &str = "run the command on the Pod's node, where `weft ps` lists it";

@@ -9,7 +9,7 @@ use weft_api::container::{
 use weft_api::dns::NAME_LABEL;
 use weft_input::{LabelKey, LabelValue, NamespaceName, PodName};
 
-use crate::policy::check_attachment;
+use super::forms::check_attachment;
 
 /// The labels with which Compose names the service of a container, and marks one of `docker compose run`.
 const SERVICE_LABEL: &str = "com.docker.compose.service";

@@ -11,14 +11,12 @@
 use ipnet::IpNet;
 use tracing::{error, warn};
 use weft_api::attach::{Attachment, EXPOSED};
-use weft_api::container::Runtime;
 use weft_api::diagnosis::Diagnosis;
 use weft_desired::host::DisconnectedPort;
 use weft_gossip::ipam::CarriedAddresses;
 use weft_gossip::{Node, Time};
 
-use super::attachments::{AttachmentKey, allocation_key, key_of};
-use super::interfaces::port_name;
+use super::attachments::{AttachmentKey, allocation_key, describe_pod, key_of, port_name};
 use super::{MAX_POD_WARNINGS, Orders, Output, Pods};
 use crate::naming::join;
 use crate::output::{Reset, ResetCause};
@@ -191,19 +189,6 @@ fn first_warnings<T>(
 pub(super) fn is_allocated(node: &Node, key: &AttachmentKey, ips: &[IpNet]) -> bool {
     let held = node.allocated(&allocation_key(key));
     ips.iter().all(|ip| held.iter().any(|held| held.addr() == ip.addr()))
-}
-
-/// Returns a description of an attachment for people: `Pod shop/web (eth0 of 5f0c2b...)`, or `eth0 of 5f0c2b...` if the
-/// Pod's name is unknown.
-pub(super) fn describe_pod(attachment: &Attachment) -> String {
-    let (container, ifname) = (&attachment.container, &attachment.ifname);
-    match &attachment.pod {
-        Some(pod) => match Runtime::of(attachment.network.as_deref()) {
-            Some(_) => format!("container {pod}"),
-            None => format!("Pod {}/{pod} ({ifname} of {container})", attachment.namespace()),
-        },
-        None => format!("{ifname} of {container}"),
-    }
 }
 
 /// Returns the reason for the disconnection of a Pod whose addresses were released by a reset.

@@ -18,8 +18,7 @@ use weft_gossip::{Node, Time};
 use weft_layout::host_ifname;
 
 use super::Pods;
-use super::attachments::{AttachmentKey, key_of};
-use super::disconnected::describe_pod;
+use super::attachments::{AttachmentKey, describe_pod, key_of, port_name};
 use crate::naming::join;
 
 /// The time between the end of an interface and the release of its addresses. The runtime usually detaches the Pod
@@ -294,10 +293,6 @@ impl Pods {
             info!(container, ips, "released the addresses of a Pod whose interface is gone");
         }
     }
-}
-
-pub(super) fn port_name(attachment: &Attachment) -> String {
-    host_ifname(&attachment.container, &attachment.ifname)
 }
 
 fn port_of(attachment: &Attachment) -> Option<PodPort> {

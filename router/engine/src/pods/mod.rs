@@ -5,6 +5,8 @@
 //! | `attachments` | the interfaces of Pods, and their form on disk |
 //! | `attach`, `request` | requests for addresses |
 //! | `container` | the Pod that a container of Docker or Podman is |
+//! | `forms` | an attachment as policies and other nodes see it |
+//! | `record` | the networks and aliases of a Pod in its record |
 //! | `syntax` | the rules for names, labels and ports |
 //! | `change` | changes of labels, names and published ports |
 //! | `publish` | the ports of the host that lead to Pods |
@@ -20,10 +22,12 @@ mod change;
 mod container;
 mod disconnected;
 mod expose;
+pub(crate) mod forms;
 mod groups;
 mod interfaces;
 mod kept;
 mod publish;
+pub(crate) mod record;
 mod request;
 mod syntax;
 

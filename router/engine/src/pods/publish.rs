@@ -9,7 +9,7 @@ use weft_api::error::ErrorBody;
 use weft_api::publish::PublishedPort;
 
 use super::Pods;
-use super::disconnected::describe_pod;
+use super::attachments::describe_pod;
 use crate::errors::{conflict, invalid};
 
 impl Pods {

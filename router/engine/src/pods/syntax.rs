@@ -14,7 +14,7 @@ use weft_dns::Domain;
 use weft_input::{LabelKey, LabelValue, NamespaceName, PodName, PortName};
 use weft_policy::Protocol;
 
-use super::disconnected::describe_pod;
+use super::attachments::describe_pod;
 use crate::errors::invalid;
 
 /// Refuses a request whose Pod no policy could select as its owner expects.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use weft_api::attach::{AttachRequest, Attachment};
-use weft_api::container::{self, ALL_LABELS, Membership, PROJECT_LABEL, REPLICA_LABEL, Runtime};
+use weft_api::container::{ALL_LABELS, Membership, PROJECT_LABEL, REPLICA_LABEL, Runtime};
 use weft_api::diagnosis::{Diagnosis, few};
 use weft_api::error::ErrorBody;
 use weft_api::problem::{Code, Problem};
@@ -14,6 +14,7 @@ use weft_policy::{Cluster, Isolation, NetworkPolicy, Peer, Pod, PolicyRef, Selec
 
 use super::{Policy, names};
 use crate::errors::conflict;
+use crate::pods::forms::isolation_of;
 use crate::pods::is_bookkeeping;
 
 /// The maximum number of warnings of one kind.
@@ -230,13 +231,4 @@ fn tier_keys(policy: &TierPolicy) -> impl Iterator<Item = &String> {
         Peer::Block(_) | Peer::Nodes(_) => None,
     });
     peers.chain([&policy.pods]).flat_map(Selector::keys)
-}
-
-/// Converts the isolation of an attachment's network.
-pub(super) fn isolation_of(given: Option<container::Isolation>) -> Isolation {
-    match given {
-        None | Some(container::Isolation::Open) => Isolation::Open,
-        Some(container::Isolation::Isolated) => Isolation::Isolated,
-        Some(container::Isolation::Internal) => Isolation::Internal,
-    }
 }

@@ -10,7 +10,6 @@
 //! | `tiers` | what ClusterNetworkPolicies need of the mesh |
 //! | `list` | the rows of `weft status policy` |
 //! | `names` | the names and networks that nodes with limited namespaces may give to Pods |
-//! | `record` | the networks and aliases of a Pod in its record |
 //! | `containers` | refusals and warnings about the networks and labels of containers |
 //!
 //! The event loop updates the kernel on [`Output::Policy`] and reports the result. The reply for a new Pod waits until
@@ -24,7 +23,6 @@ mod objects;
 mod own_pods;
 pub(super) mod parse;
 mod pods;
-pub(crate) mod record;
 mod tiers;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -56,7 +54,6 @@ use objects::Objects;
 use own_pods::{OwnPods, PodState};
 use parse::PolicySet;
 use pods::RemotePods;
-pub(super) use pods::{check_attachment, check_publishable, local_pod, with_siblings};
 
 /// The policies, and the state of their enforcement.
 #[derive(Default)]

@@ -12,7 +12,7 @@ use weft_gossip::Node;
 use weft_input::NamespaceName;
 use weft_policy::Pod;
 
-use super::record::{NETWORK, OPEN};
+use crate::pods::record::{NETWORK, OPEN};
 
 fn namespace_of(network: &str) -> String {
     let project = network.rsplit_once('_').map_or("default", |(project, _)| project);

@@ -6,17 +6,16 @@ use serde_json::Value;
 use tracing::{info, warn};
 use weft_api::diagnosis::Diagnosis;
 use weft_api::error::ErrorBody;
+use weft_api::networks::EXIT_KIND;
 use weft_api::policy::{ChangeReply, Changed, ObjectName, Outcome, StoredObject};
 use weft_crypto::PeerName;
 use weft_gossip::{Node, ObjectError, ObjectKey, Stamp, Statement, Time, WriteId};
 use weft_policy::CLUSTER_POLICY;
 
-use super::parse::{PolicyObject, PolicySet, key_of, name_of, read_object};
+use super::parse::{PolicyObject, PolicySet, is_mirrored, key_of, name_of, read_object};
 use super::{Caller, HeldReply, Output, Policy, tiers};
 use crate::errors::{conflict, not_found};
-use crate::kubernetes::is_mirrored;
 use crate::naming::join;
-use crate::networks::EXIT_KIND;
 
 /// The shared objects, as they were last read from the gossip node.
 #[derive(Default)]

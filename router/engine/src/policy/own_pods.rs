@@ -9,7 +9,8 @@ use weft_gossip::{Node, Time};
 use weft_policy::nft::Port;
 use weft_policy::{Membership, Pod};
 
-use super::pods::{pod_info, port};
+use super::pods::port;
+use crate::pods::forms::pod_info;
 use crate::pods::{AttachmentKey, allocation_key};
 
 /// The maximum length of [`OwnPods::standby`].

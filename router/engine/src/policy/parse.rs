@@ -21,6 +21,15 @@ use super::hosts::{HostAddresses, add_aliases};
 pub(crate) const POLICY: &str = "NetworkPolicy";
 pub(crate) const NAMESPACE: &str = "Namespace";
 
+/// The annotation of the shared objects that are copies of a cluster's policies and namespaces.
+pub(crate) const COPY_ANNOTATION: &str = "weft.network/copy-of";
+
+/// Returns whether the body of a shared object is that of such a copy.
+pub(crate) fn is_mirrored(body: &[u8]) -> bool {
+    let value = serde_json::from_slice::<Value>(body).unwrap_or_default();
+    value.pointer("/metadata/annotations").is_some_and(|it| it.get(COPY_ANNOTATION).is_some())
+}
+
 /// A Namespace or a policy.
 #[derive(Debug)]
 pub(crate) enum PolicyObject {

@@ -6,12 +6,8 @@
 
 use std::time::Duration;
 
-use weft_api::diagnosis::{Diagnosis, few};
 use weft_forwarding::ProbeKind;
 use weft_gossip::Time;
-
-use super::PeerPaths;
-use crate::mesh::Mesh;
 
 /// The number of probes in a round: a batch, and its two datagrams one by one.
 const ROUND: usize = 3;
@@ -109,23 +105,5 @@ impl Batches {
         }
         self.test = None;
         std::mem::replace(&mut self.are_lost, is_single) != is_single
-    }
-}
-
-impl Mesh {
-    /// Returns a warning if any path loses batches.
-    pub(in crate::mesh) fn batch_warning(&self) -> Option<Diagnosis> {
-        let peers = self
-            .links()
-            .filter(|(peer, _)| self.paths.get(*peer).is_some_and(PeerPaths::loses_batches));
-        let names = few(peers.map(|(peer, _)| self.label(peer)));
-        (!names.is_empty()).then(|| {
-            Diagnosis::new(format!(
-                "batches of packets to {names} were lost while single ones arrived, so weft sends these packets without \
-                 UDP segmentation offload, which is slower"
-            ))
-            .advise("update the kernel of this host and of its hypervisor")
-            .advise("set offload to off")
-        })
     }
 }

@@ -3,10 +3,7 @@
 
 use std::time::Duration;
 
-use weft_api::diagnosis::{Diagnosis, few};
 use weft_gossip::Time;
-
-use crate::mesh::Mesh;
 
 /// The least time over which reports are summed, so that late packets do not count.
 const PERIOD: Duration = Duration::from_secs(4);
@@ -28,9 +25,6 @@ const ONE_IN_IF_FULL: u64 = 3;
 pub(super) const FULL_QUEUE: Duration = Duration::from_millis(10);
 const FULL_RATE: u64 = 1000;
 
-/// The number of peers up to which each has its own warning. The loss to more probably has one cause, near this node.
-const MAX_SEPARATE: usize = 3;
-
 /// The counters of the report with which a period began, and the replies since then.
 #[derive(Debug, Clone, Copy)]
 struct Period {
@@ -43,13 +37,13 @@ struct Period {
 
 /// The sums since the first of several lossy periods.
 #[derive(Debug, Clone, Copy, Default)]
-struct Episode {
-    start: Time,
+pub(super) struct Episode {
+    pub(super) start: Time,
     /// The end of the last lossy period, and the number of such periods.
     end: Time,
     periods: u32,
-    sent: u64,
-    lost: u64,
+    pub(super) sent: u64,
+    pub(super) lost: u64,
     is_shown: bool,
 }
 
@@ -94,38 +88,8 @@ impl Loss {
         }
     }
 
-    fn lasting(&self, now: Time) -> Option<Episode> {
+    pub(super) fn lasting(&self, now: Time) -> Option<Episode> {
         self.episode.filter(|episode| episode.is_shown && now.since(episode.end) < CALM)
-    }
-}
-
-impl Mesh {
-    /// Returns the warnings about peers that answer probes, but miss much of the data.
-    pub(in crate::mesh) fn loss_warnings(&self, now: Time) -> Vec<Diagnosis> {
-        let lossy = self.links().filter_map(|(peer, link)| {
-            let paths = self.paths.get(peer).filter(|paths| paths.is_established())?;
-            let Episode { start, sent, lost, .. } = paths.loss.lasting(now)?;
-            let row = self.connection(peer, link, &|_| None, now)?;
-            let path = super::properties(&paths.selected()?.path);
-            let way = match path.via {
-                Some(relay) => format!("relayed by {}", self.label(relay)),
-                None => format!("{} to {}", path.carrier, row.address),
-            };
-            let (name, seconds) = (self.label(peer), now.since(start).as_secs());
-            let answered = 100_u8.saturating_sub(row.loss_percent.unwrap_or(0));
-            let text = format!(
-                "{lost} of {sent} packets from this node to {name} ({way}) were lost in the last {seconds} s, \
-                 while {answered} % of the probes were answered"
-            );
-            Some((name, text))
-        });
-        let (names, mut texts): (Vec<_>, Vec<_>) = lossy.unzip();
-        if texts.len() > MAX_SEPARATE {
-            texts = vec![format!("{}; so were packets to {}", texts[0], few(&names[1..]))];
-        }
-        let fix = "look for a rate limit, a filter or a faulty NIC on that path";
-        let bypass = "if the provider throttles UDP, set tunnel = \"tcp\"";
-        texts.into_iter().map(|text| Diagnosis::new(text).advise(fix).advise(bypass)).collect()
     }
 }
 

@@ -25,6 +25,7 @@ mod relays;
 mod routes;
 mod rtt_class;
 mod throughput;
+mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};

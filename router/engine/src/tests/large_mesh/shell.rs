@@ -121,7 +121,7 @@ impl Shell {
             (engine.pods.host_state(), PodPorts { ports: engine.pods.ports(), may_connect: true });
         let rules = engine.policy.state();
         let enforced = rules.cluster.all_pods().map(|it| {
-            (it.name.clone(), it.addresses.clone(), Vec::from_iter(policy::record::labels_of(it)))
+            (it.name.clone(), it.addresses.clone(), Vec::from_iter(pods::record::labels_of(it)))
         });
         let recorded = engine.mesh.node.pods().map(|(_, it)| (it.name, it.addresses, it.labels));
         same("the Pods", BTreeSet::from_iter(enforced), recorded.collect())?;

@@ -5,14 +5,14 @@
 use weft_policy::{Isolation, Labels, Membership, Pod};
 
 /// The beginnings of the keys. The name of a network, an alias or a subnet follows.
-pub(super) const NETWORK: &str = "weft:network:";
+pub(crate) const NETWORK: &str = "weft:network:";
 const ALIAS: &str = "weft:alias:";
 const SUBNET: &str = "weft:subnet:";
 
 const UNHEALTHY: &str = "weft:unhealthy";
 
 /// The value for an open network, and the end of the value for the network of another interface.
-pub(super) const OPEN: &str = "open";
+pub(crate) const OPEN: &str = "open";
 const OTHER: &str = " other";
 
 /// Returns all labels of a Pod's record.
@@ -29,7 +29,7 @@ pub(crate) fn labels_of(pod: &Pod) -> Labels {
 }
 
 /// Returns a Pod that has only what the labels of its record say.
-pub(super) fn pod_with(labels: Vec<(String, String)>) -> Pod {
+pub(crate) fn pod_with(labels: Vec<(String, String)>) -> Pod {
     let mut pod = Pod::default();
     for (key, value) in labels {
         if let Some(network) = key.strip_prefix(NETWORK) {
