@@ -8,8 +8,8 @@
 use std::net::IpAddr;
 
 use crate::{
-    Cluster, Decision, Direction, Peer, Pod, PortMatch, Protocol, Reason, Rule, RulePort, RuleRef,
-    Tier, TierAction, Verdict,
+    Cluster, Decision, Direction, MeshAddresses, Peer, Pod, PortMatch, Protocol, Reason, Rule,
+    RulePort, RuleRef, Tier, TierAction, Verdict,
 };
 
 /// One end of a connection.
@@ -347,6 +347,36 @@ fn port_matches(port: &RulePort, protocol: Protocol, number: u16, named: Option<
                 named.is_some_and(|pod| pod.numbers(name, protocol).any(|known| known == number))
             }
         }
+}
+
+impl MeshAddresses {
+    /// Returns the reason why the networks of `subject` deny a connection, if they do.
+    fn denial(
+        &self,
+        direction: Direction,
+        subject: &Pod,
+        other: Endpoint<'_>,
+        connection: &Connection<'_>,
+    ) -> Option<Reason> {
+        if other.pod().is_some_and(|other| subject.shares_network(other)) {
+            return None;
+        }
+        let is_published = connection.state == FlowState::Translated && !subject.is_internal();
+        let is_allowed = match direction {
+            _ if is_published => true,
+            Direction::Ingress => {
+                !subject.is_confined() && !other.pod().is_some_and(Pod::is_confined)
+            }
+            Direction::Egress if !subject.is_confined() => true,
+            Direction::Egress => other.address(connection.family).is_some_and(|address| {
+                let is_inside = || self.inside().any(|it| it.contains(&address));
+                self.groups().any(|it| it.contains(&address))
+                    || !subject.is_internal() && (self.hosts.contains(&address) || !is_inside())
+            }),
+        };
+        let networks = subject.isolated_networks().map(str::to_owned).collect();
+        (!is_allowed).then_some(Reason::NoNetwork { networks })
+    }
 }
 
 #[cfg(test)]

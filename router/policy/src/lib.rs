@@ -51,10 +51,10 @@ pub use difference::{Destination, Difference, differences};
 pub use evaluate::{Connection, Endpoint, Family, FlowState, Traffic};
 pub use matrix::{Cell, Decided, Matrix};
 pub use membership::{Isolation, Membership, MeshAddresses};
-pub use model::{Cluster, Duplicate, Namespaces, PodGroup, Policies};
+pub use model::{Cluster, Duplicate, Namespaces, Object, PodGroup, Policies};
 pub use object::{
-    Direction, IpBlock, NamedPort, Namespace, NetworkPolicy, Object, Peer, Pod, PortMatch,
-    Protocol, Rule, RulePort, link_local,
+    Direction, IpBlock, NamedPort, Namespace, NetworkPolicy, Peer, Pod, PortMatch, Protocol, Rule,
+    RulePort, link_local,
 };
 pub use parse::{
     CLUSTER_POLICY, Fault, MAX_LIST, MAX_OBJECTS, Manifest, Parsed, Severity, SyntaxError,

@@ -5,8 +5,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
-use crate::{Connection, Direction, Endpoint, FlowState, Pod, Reason};
-
 /// The destinations that every Pod may send to, because each receiver decides about its own copy.
 const GROUPS: [IpNet; 3] = [
     IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(224, 0, 0, 0), 4)),
@@ -78,59 +76,5 @@ impl MeshAddresses {
         self.inside().any(|it| it.contains(&address))
             && !self.hosts.contains(&address)
             && !self.groups().any(|it| it.contains(&address))
-    }
-
-    /// Returns the reason why the networks of `subject` deny a connection, if they do.
-    pub(crate) fn denial(
-        &self,
-        direction: Direction,
-        subject: &Pod,
-        other: Endpoint<'_>,
-        connection: &Connection<'_>,
-    ) -> Option<Reason> {
-        if other.pod().is_some_and(|other| subject.shares_network(other)) {
-            return None;
-        }
-        let is_published = connection.state == FlowState::Translated && !subject.is_internal();
-        let is_allowed = match direction {
-            _ if is_published => true,
-            Direction::Ingress => {
-                !subject.is_confined() && !other.pod().is_some_and(Pod::is_confined)
-            }
-            Direction::Egress if !subject.is_confined() => true,
-            Direction::Egress => other.address(connection.family).is_some_and(|address| {
-                let is_inside = || self.inside().any(|it| it.contains(&address));
-                self.groups().any(|it| it.contains(&address))
-                    || !subject.is_internal() && (self.hosts.contains(&address) || !is_inside())
-            }),
-        };
-        let networks = subject.isolated_networks().map(str::to_owned).collect();
-        (!is_allowed).then_some(Reason::NoNetwork { networks })
-    }
-}
-
-impl Pod {
-    /// Returns the names of its networks that are not open.
-    pub fn isolated_networks(&self) -> impl Iterator<Item = &str> {
-        let isolated = self.networks.iter().filter(|it| it.isolation != Isolation::Open);
-        isolated.map(|it| it.network.as_str())
-    }
-
-    /// Returns whether it has networks, and none is open.
-    pub fn is_confined(&self) -> bool {
-        self.least_isolation() != Isolation::Open
-    }
-
-    /// Returns whether it has networks, and all are internal.
-    pub fn is_internal(&self) -> bool {
-        self.least_isolation() == Isolation::Internal
-    }
-
-    fn least_isolation(&self) -> Isolation {
-        self.networks.iter().map(|it| it.isolation).min().unwrap_or(Isolation::Open)
-    }
-
-    fn shares_network(&self, other: &Self) -> bool {
-        self.isolated_networks().any(|own| other.isolated_networks().any(|it| it == own))
     }
 }

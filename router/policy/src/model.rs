@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::{
-    Direction, Labels, MeshAddresses, Namespace, NetworkPolicy, Object, Peer, Pod, Rule, Selector,
-    Tier, TierPolicy, Tiers,
+    Direction, Labels, MeshAddresses, Namespace, NetworkPolicy, Peer, Pod, Rule, Selector, Tier,
+    TierPolicy, Tiers,
 };
 
 /// Namespaces by name.
@@ -16,6 +16,19 @@ pub type Policies = BTreeMap<(String, String), Arc<NetworkPolicy>>;
 
 /// The Pods of one source, for example of one node.
 pub type PodGroup = Arc<[Arc<Pod>]>;
+
+/// An object of a manifest.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Object {
+    /// A `NetworkPolicy` of `networking.k8s.io/v1`.
+    NetworkPolicy(NetworkPolicy),
+    /// A `ClusterNetworkPolicy` of `policy.networking.k8s.io`.
+    ClusterNetworkPolicy(TierPolicy),
+    /// A `Namespace`.
+    Namespace(Namespace),
+    /// A `Pod`.
+    Pod(Pod),
+}
 
 /// Namespaces, Pods and policies. The policies have three tiers: the administrator's decide first, then
 /// NetworkPolicy, then the baseline.

@@ -7,20 +7,8 @@ use ipnet::IpNet;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
-use crate::{Labels, Membership, Selector, TierPolicy};
-
-/// An object of a manifest.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Object {
-    /// A `NetworkPolicy` of `networking.k8s.io/v1`.
-    NetworkPolicy(NetworkPolicy),
-    /// A `ClusterNetworkPolicy` of `policy.networking.k8s.io`.
-    ClusterNetworkPolicy(TierPolicy),
-    /// A `Namespace`.
-    Namespace(Namespace),
-    /// A `Pod`.
-    Pod(Pod),
-}
+use crate::membership::Isolation;
+use crate::{Labels, Membership, Selector};
 
 /// A namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -296,6 +284,32 @@ impl Direction {
             Self::Ingress => "ingress",
             Self::Egress => "egress",
         }
+    }
+}
+
+impl Pod {
+    /// Returns the names of its networks that are not open.
+    pub fn isolated_networks(&self) -> impl Iterator<Item = &str> {
+        let isolated = self.networks.iter().filter(|it| it.isolation != Isolation::Open);
+        isolated.map(|it| it.network.as_str())
+    }
+
+    /// Returns whether it has networks, and none is open.
+    pub fn is_confined(&self) -> bool {
+        self.least_isolation() != Isolation::Open
+    }
+
+    /// Returns whether it has networks, and all are internal.
+    pub fn is_internal(&self) -> bool {
+        self.least_isolation() == Isolation::Internal
+    }
+
+    fn least_isolation(&self) -> Isolation {
+        self.networks.iter().map(|it| it.isolation).min().unwrap_or(Isolation::Open)
+    }
+
+    pub(crate) fn shares_network(&self, other: &Self) -> bool {
+        self.isolated_networks().any(|own| other.isolated_networks().any(|it| it == own))
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
 
-use super::policies::{Compiler, FAMILIES, addresses, digit, hash, other_end, type_of};
+use super::compiler::{Compiler, FAMILIES, addresses, digit, hash, other_end, type_of};
 use super::selections::Scope;
 use super::{End, Key, Keys, Match, pod_number, prefixes};
 use crate::{

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::policies::map_name;
+use super::compiler::map_name;
 use super::{Command, Key, Port, Ruleset, Table, Transaction, networks, pod_number};
 use crate::delta::{changed_members, changed_values};
 use crate::{Cluster, Delta, Direction, Family, NetworkPolicy, Pod};

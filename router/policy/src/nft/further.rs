@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use ipnet::IpNet;
 use weft_layout::rules::FamilyWords;
 
-use super::policies::{UNTRACKED, map_name};
-use super::tiers::{TO_HOST, host_map};
+use super::compiler::{UNTRACKED, map_name};
+use super::tiers::host_map;
 use super::{
-    Action, End, JUDGE, Key, Line, Match, OUTPUT, Port, Ruleset, Stage, Table, Value, networks,
+    Action, End, JUDGE, Key, Line, Match, OUTPUT, Port, Ruleset, Stage, TO_HOST, Table, Value,
+    networks,
 };
 use crate::{Direction, Family};
 

@@ -1,6 +1,6 @@
 //! The base chains of the table of policies. Each way to or from a Pod leads to the chain [`JUDGE`].
 
-use super::policies::{Compiler, RECEIVERS};
+use super::compiler::{Compiler, RECEIVERS};
 use super::senders::SENDERS;
 use super::{Action, BASE, JUDGE, Line, Match, OUTPUT, Ruleset, Stage, networks};
 

@@ -2,9 +2,8 @@
 
 use std::net::IpAddr;
 
-use super::policies::isolated_name;
-use super::tiers::TO_HOST;
-use super::{Action, BASE, End, Key, Keys, Line, Match, Ruleset, Set, Value};
+use super::compiler::isolated_name;
+use super::{Action, BASE, End, Key, Keys, Line, Match, Ruleset, Set, TO_HOST, Value};
 use crate::{Family, Pod, Protocol};
 
 /// A packet in the forward hook, or in the input hook.

@@ -4,6 +4,7 @@
 //! | module | content |
 //! |---|---|
 //! | `policies` | the table of policies: [`Ruleset::compile`] makes it from a [`crate::Cluster`] |
+//! | `compiler` | the state and the names that its parts share |
 //! | `hooks` | its base chains |
 //! | `conditions` | the matches and sets for the peers and ports of a rule |
 //! | `tiers` | its rules for ClusterNetworkPolicies |
@@ -11,7 +12,7 @@
 //! | `shortcuts` | saves look-ups in their long chains |
 //! | `networks` | its rules that keep the networks of containers apart |
 //! | `outside` | its rules for packets from the host's other interfaces |
-//! | `ports` | the table at the Pods' ports |
+//! | `ports`, `pod_port` | the table at the Pods' ports; one such port |
 //! | `further` | the rules of both for further addresses of Pods |
 //! | `table` | what the tables have in common: sets, chains, and transactions |
 //! | `excerpt` | small changes without compiling everything |
@@ -19,6 +20,7 @@
 //! | `interpret` | evaluates a packet by these rules, as the kernel would |
 //! | `tighten` | finds the addresses where a change may deny connections that were allowed |
 
+mod compiler;
 mod conditions;
 mod excerpt;
 mod further;
@@ -26,6 +28,7 @@ mod hooks;
 mod interpret;
 mod networks;
 mod outside;
+mod pod_port;
 mod policies;
 mod ports;
 mod prefixes;
@@ -40,7 +43,8 @@ mod tighten;
 pub use excerpt::changed_ports;
 pub use interpret::{Packet, PacketState, PacketVerdict, Payload};
 pub use outside::{ENDING, Gateway};
-pub use ports::{PROBED, Port, ports, without_kernel_paths, without_rewrites};
+pub use pod_port::Port;
+pub use ports::{PROBED, ports, without_kernel_paths, without_rewrites};
 pub(crate) use prefixes::of as prefixes_of;
 pub use rule::{Action, End, Keys, Line, Match, Stage};
 pub use selections::Selections;
@@ -54,6 +58,8 @@ pub const BASE: &str = "forward";
 pub const INPUT: &str = "input";
 /// The base chain for packets from the host, and from IPVS. It exists while a Pod can be isolated.
 const OUTPUT: &str = "output";
+/// The chain for packets to the host. It exists while a policy or a network can keep a Pod from it.
+const TO_HOST: &str = "to_host";
 /// The chain that judges a new connection, on whichever way it has come.
 const JUDGE: &str = "judge";
 /// The chain that counts and drops the daemon's test packets. Its first rule is for IPv4, and its second for IPv6.
@@ -74,7 +80,7 @@ pub const fn pod_number([_, _, a, b, c, d]: [u8; 6]) -> u32 {
 /// Returns the text for `weft policy drops` about a packet that was dropped for this reason. The reasons `ingress` and
 /// `egress` have none, because it depends on the policies.
 pub fn drop_reason(reason: &str) -> Option<&'static str> {
-    let untracked = (policies::UNTRACKED, "TCP packet does not belong to a tracked connection");
+    let untracked = (compiler::UNTRACKED, "TCP packet does not belong to a tracked connection");
     let mut reasons =
         ports::REASONS.iter().chain(&outside::REASONS).chain([&untracked, &networks::REASON]);
     reasons.find(|(name, _)| *name == reason).map(|(_, text)| *text)

@@ -3,10 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use super::policies::{Compiler, FAMILIES, addresses, digit, hash, other_end, own_end, type_of};
+use super::compiler::{Compiler, FAMILIES, addresses, digit, hash, other_end, own_end, type_of};
 use super::selections::Scope;
-use super::tiers::TO_HOST;
-use super::{Action, End, Key, Keys, Line, Match, Value, pod_number};
+use super::{Action, End, Key, Keys, Line, Match, TO_HOST, Value, pod_number};
 use crate::{Direction, Family, MeshAddresses, Pod, Selector};
 
 /// The reason for the drops, and its text for `weft policy drops`.

@@ -10,9 +10,8 @@ use ipnet::IpNet;
 use weft_layout::CHECK_MAC;
 use weft_layout::rules::FamilyWords;
 
-use super::policies::isolated_name;
-use super::tiers::TO_HOST;
-use super::{ARRIVED, BASE, INPUT, Key, Line, Match, OUTPUT, Ruleset, Stage};
+use super::compiler::isolated_name;
+use super::{ARRIVED, BASE, INPUT, Key, Line, Match, OUTPUT, Ruleset, Stage, TO_HOST};
 use crate::Family;
 
 /// The reasons for drops: the suffix of the chain that drops the packet, and the text for `weft policy drops`.

@@ -7,35 +7,18 @@
 //! `nft` 0.9.8 and later can read the rules. For this reason, raw payload (`@th`) is never part of a concatenation, and
 //! EtherTypes that old versions cannot name are numbers. So is ICMPv6, whose name needs `/etc/protocols`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use ipnet::IpNet;
 use weft_layout::ROUTE_PORT;
 use weft_layout::rules::PORTS;
 
+use super::pod_port::Port;
 use super::{Key, Table, Value, pod_number};
 
 /// The set with the ports of kernel paths through which the daemon has recently sent a probe. Only these carry packets of
 /// Pods, so the paths close by themselves when the daemon is killed and can no longer withdraw its trust in a peer.
 pub const PROBED: &str = "probed";
-
-/// A Pod's port in the bridge.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Port {
-    /// The only MAC address that frames may come from.
-    pub mac: [u8; 6],
-    /// The addresses that the Pod may use. Policies know exactly the same ones.
-    pub addresses: BTreeSet<IpAddr>,
-    /// The prefixes that it may use besides. Its policies apply to them too.
-    pub prefixes: BTreeSet<IpNet>,
-    /// Whether other software creates the interface, under another name. These rules then do not apply to it.
-    pub external: bool,
-    /// Whether the interface is known to be Weft's veth, so that no other port may claim the addresses.
-    pub is_wired: bool,
-    /// Whether further CNI plugins may configure the interface after Weft's.
-    pub is_chained: bool,
-}
 
 /// Returns the content of the table for these ports, by the names of their interfaces. Other interfaces with the name of a
 /// Pod's port forward nothing.

@@ -2,8 +2,8 @@
 //!
 //! That node may also masquerade the connection. The node of the destination then sees a host, which no `Deny` names.
 
+use super::compiler::{Compiler, FAMILIES, digit, hash};
 use super::conditions::Place;
-use super::policies::{Compiler, FAMILIES, digit, hash};
 use super::selections::Scope;
 use super::{Action, End, Line, Match};
 use crate::{Direction, Pod, Selector, Tier, TierAction, TierPolicy};

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
 
-use super::policies::{digit, hash};
+use super::compiler::{digit, hash};
 use super::{Action, Key, Line, Match, Ruleset, Set};
 
 /// The least and the greatest number of look-ups in a group.

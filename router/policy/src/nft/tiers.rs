@@ -2,15 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::compiler::{Class, Compiler, FAMILIES, UNTRACKED, comment, digit, other_end, type_of};
 use super::conditions::Place;
 use super::hooks::exemptions;
-use super::policies::{Class, Compiler, FAMILIES, UNTRACKED, comment, digit, other_end, type_of};
 use super::selections::Scope;
-use super::{Action, End, INPUT, Key, Keys, Line, Match, OUTPUT, Stage, Value};
+use super::{Action, End, INPUT, Key, Keys, Line, Match, OUTPUT, Stage, TO_HOST, Value};
 use crate::{Direction, Family, MeshAddresses, Selector, TierAction, TierPolicy};
-
-/// The chain for packets to the host. It exists while a policy or a network can keep a Pod from it.
-pub(super) const TO_HOST: &str = "to_host";
 
 /// Returns the name of the map from the addresses of this node's Pods to the chains for their own node.
 pub(super) fn host_map(family: Family) -> String {
