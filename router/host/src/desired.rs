@@ -14,6 +14,7 @@ use weft_api::problem::Code;
 use weft_desired::host::{DisconnectedPort, HostEvent, HostProblems, HostState, PodPorts};
 use weft_desired::kernel_paths::KernelState;
 use weft_desired::networks::NetworkState;
+use weft_layout::ROUTE_END;
 use weft_netio::tap::Tap;
 
 use crate::announce::announce;
@@ -28,7 +29,6 @@ use crate::presence::Presence;
 use crate::repairs::Repairs;
 use crate::spare_router::SpareRouter;
 use crate::sysctl::is_rp_filter_strict;
-use crate::tables::ROUTE_END;
 use crate::{Bridge, HostError, addresses, is_own_port, port_addresses};
 
 /// A request to the reconciler. A new part of the desired state replaces the earlier one of its kind.

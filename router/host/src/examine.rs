@@ -7,9 +7,9 @@ use std::process::Command;
 
 use ipnet::IpNet;
 use weft_api::diagnosis::Diagnosis;
-use weft_layout::rules::{NAT, NETWORKS};
+use weft_layout::rules::NAT;
 use weft_policy::Cluster;
-use weft_policy::nft::{self, Gateway, Ruleset, TableId};
+use weft_policy::nft::{self, Gateway, Ruleset};
 
 use crate::firewall::Firewall;
 use crate::netfilter::compare;
@@ -29,22 +29,6 @@ pub fn firewall(bridge: &str, ranges: &[IpNet], is_running: bool) -> io::Result<
         return Ok(Vec::new());
     }
     Firewall::new(bridge.to_owned()).examine(netlink, ranges)
-}
-
-/// Returns whether the tables that enforce policies are in the kernel. A reload of the firewall removes them.
-pub fn has_policies() -> bool {
-    has_rules(&nft::POLICIES) && has_rules(&nft::PORTS)
-}
-
-/// Returns whether the tables for networks and exits are in the kernel.
-pub fn has_translations() -> bool {
-    has_rules(&NETWORKS) && has_rules(&NAT)
-}
-
-pub(crate) fn has_rules(table: &TableId) -> bool {
-    let mut found = false;
-    crate::netfilter::objects::rules(&mut Netfilter::default(), table, |_, _| found = true).is_ok()
-        && found
 }
 
 /// Creates the tables of a node without Pods. Call this in a network namespace that nobody uses. Returns the version of

@@ -9,9 +9,9 @@ use rtnetlink::{Handle, IpVersion};
 use weft_api::diagnosis::{Diagnosis, Fix};
 use weft_api::networks::overlap;
 use weft_desired::networks::NetworkState;
+use weft_layout::ROUTE_PROTOCOL;
 use weft_layout::rules::{FIRST_RULE, MAIN_RULE, RULE_SPAN};
 
-use crate::networks::PROTOCOL;
 use crate::routes::is_default;
 use crate::{HostError, dump, list};
 
@@ -29,7 +29,7 @@ pub(crate) async fn all_rules(handle: &Handle) -> Result<Vec<RuleMessage>, HostE
 }
 
 pub(crate) fn is_own(rule: &RuleMessage) -> bool {
-    rule.attributes.contains(&RuleAttribute::Protocol(PROTOCOL.into()))
+    rule.attributes.contains(&RuleAttribute::Protocol(ROUTE_PROTOCOL.into()))
 }
 
 /// Returns the rules of other software that can take packets of the mesh. One for certain marks, interfaces, users or ports counts

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use ipnet::IpNet;
 use tracing::info;
 use weft_api::diagnosis::{Diagnosis, Fix};
-use weft_layout::is_host_ifname;
+use weft_layout::{ROUTE_END, is_host_ifname};
 use weft_wiring::interface_sysctl;
 
 use crate::repairs::Repairs;
@@ -92,7 +92,7 @@ impl Forwarding {
             let routers = state.routers.ipv4.insert(BTreeSet::new());
             for (name, value) in values("ipv4", "forwarding") {
                 match &*value {
-                    _ if ["default", "lo", crate::tables::ROUTE_END].contains(&&*name) => {}
+                    _ if ["default", "lo", ROUTE_END].contains(&&*name) => {}
                     "0" => state.lacking.push(name),
                     OWN => {}
                     _ => drop(routers.insert(name)),

@@ -8,8 +8,8 @@ use netlink_packet_route::route::{
 };
 use rtnetlink::Handle;
 use weft_api::diagnosis::{Diagnosis, Fix};
-use weft_layout::ROUTER;
 use weft_layout::rules::{OWN_ROUTES_TABLE, ROUTES_TABLE};
+use weft_layout::{ROUTE_PROTOCOL, ROUTER};
 use weft_wiring::messages::{destination, device, gateway, mtu_of, name_of};
 
 use super::{HostError, dump, link, link_at, links};
@@ -138,7 +138,7 @@ pub(crate) fn is_announcement(route: &RouteMessage) -> bool {
     let is_for_daemons = [ROUTES_TABLE, OWN_ROUTES_TABLE].contains(&route.header.table)
         && route.header.protocol == RouteProtocol::Static;
     gateway(route).map_or(is_for_daemons, |via| ROUTER.contains(&via))
-        || route.header.protocol == crate::networks::PROTOCOL.into()
+        || route.header.protocol == ROUTE_PROTOCOL.into()
 }
 
 /// Returns whether a route of other software leads packets to all destinations, or to a half of them, out of the host.

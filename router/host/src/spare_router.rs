@@ -11,11 +11,10 @@ use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_ROUTE;
 use rtnetlink::{Handle, RouteMessageBuilder};
 use tracing::{debug, info};
-use weft_layout::ROUTER;
+use weft_layout::{ROUTE_PROTOCOL, ROUTER};
 use weft_wiring::messages::{device, gateway};
 
 use crate::evidence::solicit;
-use crate::networks::PROTOCOL;
 use crate::routes::{is_used, metric};
 use crate::routing::{get_route, is_silent};
 use crate::{HostError, dump};
@@ -107,7 +106,7 @@ async fn go_round(
         return Ok(None);
     };
     let route = RouteMessageBuilder::<Ipv6Addr>::new().gateway(spare.0).output_interface(spare.1);
-    let mut route = route.priority(best - 1).protocol(PROTOCOL.into()).build();
+    let mut route = route.priority(best - 1).protocol(ROUTE_PROTOCOL.into()).build();
     route.attributes.push(RouteAttribute::Expires(LIFETIME));
     let added = handle.route().add(route).replace().execute().await;
     added.map_err(HostError::during("add a default route"))?;

@@ -23,6 +23,8 @@ pub const CHECK_MAC: Mac = Mac::new([0x0a, 0x5c, 0, 0, 0, 1]);
 
 /// The name of the bridge's port for plain routes. It is one end of a veth pair.
 pub const ROUTE_PORT: &str = "weft-route";
+/// The name of the other end.
+pub const ROUTE_END: &str = "weft-route-end";
 
 /// The next hop for packets that the data plane routes to networks outside the mesh, on every host. The data plane answers
 /// for these addresses with [`ROUTER_MAC`].
@@ -37,6 +39,9 @@ pub const ROUTER_MAC: Mac = Mac::new([0x0a, 0x58, 169, 254, 0, 67]);
 pub fn router_for(address: IpAddr) -> IpAddr {
     ROUTER[usize::from(address.is_ipv6())]
 }
+
+/// The protocol that marks Weft's routing rules and guards. No routing daemon uses this number.
+pub const ROUTE_PROTOCOL: u8 = 67;
 
 /// The address at which containers reach the DNS server of their node, on every host.
 pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 0, 53);

@@ -124,8 +124,8 @@ async fn start_parts(
         restored.host = Some(HostAtStart {
             is_new_boot,
             is_new_bridge: bridge.is_new(),
-            has_policies: weft_host::examine::has_policies(),
-            has_translations: weft_host::examine::has_translations(),
+            has_policies: weft_host::policy::has_policies(),
+            has_translations: weft_host::policy::has_translations(),
             interfaces,
         });
     }

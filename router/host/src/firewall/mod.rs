@@ -38,6 +38,7 @@ use weft_api::diagnosis::Diagnosis;
 
 use crate::netfilter::compare;
 use crate::netfilter::netlink::Netfilter;
+use crate::netfilter::objects::table_names;
 use crate::netfilter::transaction::run;
 pub(crate) use legacy::program as legacy_program;
 
@@ -143,7 +144,7 @@ const INBOUND: Crossing = (false, true);
 
 /// Returns whether other software has any table of nftables or iptables.
 fn exists(netlink: &mut Netfilter) -> bool {
-    crate::trace::table_names(netlink, 0).iter().any(|table| !table.starts_with("weft_"))
+    table_names(netlink, 0).iter().any(|table| !table.starts_with("weft_"))
         || legacy_program(false).or(legacy_program(true)).is_some()
 }
 

@@ -12,7 +12,7 @@ use weft_crypto::PeerName;
 use weft_desired::kernel_paths::KernelState;
 use weft_forwarding::{KernelPath, data_plane_mac};
 use weft_layout::rules::PLAIN_ROUTES;
-use weft_layout::{Mac, ROUTE_PORT, TAP_NAME};
+use weft_layout::{Mac, ROUTE_END, ROUTE_PORT, TAP_NAME};
 use weft_policy::nft::Key;
 use weft_wiring::messages::no_link_local;
 
@@ -23,7 +23,7 @@ use super::subnet::Subnet;
 use crate::interface::{Ensured, Interface, Role, subject};
 use crate::policy::OptionalTables;
 use crate::repairs::Repairs;
-use crate::tables::{NextHop, ROUTE_END, RouteEnds, USED_ROUTES, plain_routes};
+use crate::tables::{NextHop, RouteEnds, USED_ROUTES, plain_routes};
 use crate::{Bridge, HostError, created_link, link};
 
 /// The port and its entries, as far as this daemon has created them.

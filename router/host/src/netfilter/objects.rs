@@ -19,6 +19,15 @@ const EXPRESSION_DATA: u16 = 2;
 /// The attribute of a message about a generation, which has its number.
 pub(crate) const GENERATION: u16 = 1;
 
+/// Returns the names of the tables of a family, or of all families for 0.
+pub(crate) fn table_names(netlink: &mut Netfilter, family: u8) -> Vec<String> {
+    let mut names = Vec::new();
+    // The kernel may lack the family.
+    let _ = netlink
+        .ask(&Request::tables(GET_TABLE, DUMP, family), |table| names.push(text(table, TABLE)));
+    names
+}
+
 /// Passes the name and the message of each chain of a table to `each`.
 pub(crate) fn chains(
     netlink: &mut Netfilter,

@@ -35,9 +35,6 @@ pub(crate) use numbers::is_candidate;
 pub(crate) use routes::guard_range;
 use routes::{Entry, Next};
 
-/// The protocol that marks Weft's rules and guards. No routing daemon uses this number.
-pub(crate) const PROTOCOL: u8 = 67;
-
 /// The source address that a connection without one gets from [`Next::Discard`]. With an address of an uplink, it would skip the
 /// guards as soon as the kernel looks up its route again.
 const GUARD_SOURCE: Ipv6Addr = Ipv6Addr::LOCALHOST;
@@ -117,7 +114,7 @@ impl NetworkRoutes {
             true => (Vec::new(), Vec::new()),
             false => {
                 let own = self.numbers.survey(all, bridge.index()).await?;
-                routes::add(bridge, wanted.routes, &self.numbers, own).await?
+                routes::add(bridge, wanted.routes, |table| self.numbers.of(table), own).await?
             }
         };
         wanted.rules.iter_mut().for_each(|rule| self.numbers.apply(rule));

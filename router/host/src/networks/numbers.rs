@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use netlink_packet_route::route::{RouteHeader, RouteMessage, RouteProtocol};
 use netlink_packet_route::rule::{RuleAttribute, RuleMessage};
 use tracing::info;
-use weft_layout::ROUTER;
 use weft_layout::rules::{NETWORKS_TABLE, NODES_TABLE};
+use weft_layout::{ROUTE_PROTOCOL, ROUTER};
 use weft_wiring::messages::{device, gateway};
 
-use super::{PROTOCOL, routes};
+use super::routes;
 use crate::foreign_rules::is_own;
 use crate::{HostError, dump};
 
@@ -108,7 +108,7 @@ async fn list(table: u32, bridge: u32, own: &mut Vec<RouteMessage>) -> Result<bo
         if dump::table_of(&route) != table {
             return;
         }
-        if is_old || route.header.protocol == PROTOCOL.into() {
+        if is_old || route.header.protocol == ROUTE_PROTOCOL.into() {
             own.push(route);
         } else {
             is_free = false;

@@ -7,11 +7,11 @@ use ipnet::IpNet;
 use netlink_packet_route::route::{RouteAttribute, RouteHeader, RouteMessage, RouteType};
 use nix::errno::Errno;
 use rtnetlink::{Handle, RouteMessageBuilder};
+use weft_layout::ROUTE_PROTOCOL;
 use weft_layout::rules::{GUARD_TABLE, NETWORKS_TABLE};
 use weft_wiring::messages::{LOOPBACK, destination, device, gateway, ignoring};
 
-use super::numbers::Numbers;
-use super::{GUARD_SOURCE, PROTOCOL};
+use super::GUARD_SOURCE;
 use crate::spare_router::is_to_spare;
 use crate::{Bridge, HostError, dump};
 
@@ -55,7 +55,7 @@ impl Entry {
     fn message(self, bridge: &Bridge) -> Option<RouteMessage> {
         let route = RouteMessageBuilder::<IpAddr>::new()
             .destination_prefix(self.to.addr(), self.to.prefix_len());
-        let route = route.ok()?.table_id(self.table).protocol(PROTOCOL.into());
+        let route = route.ok()?.table_id(self.table).protocol(ROUTE_PROTOCOL.into());
         let route = match self.next {
             Next::Throw => route.kind(RouteType::Throw),
             Next::Unreachable => route.kind(RouteType::Unreachable).priority(LAST_RESORT),
@@ -75,10 +75,11 @@ impl Entry {
 
 /// Returns all routes with Weft's protocol, except that through a spare router.
 pub(super) async fn guards() -> Result<Vec<RouteMessage>, HostError> {
-    let (filter, mut found) = (dump::Filter::Protocol(PROTOCOL), Vec::new());
+    let (filter, mut found) = (dump::Filter::Protocol(ROUTE_PROTOCOL), Vec::new());
     dump::routes(filter, |route| {
         found.extend(
-            Some(route).filter(|it| it.header.protocol == PROTOCOL.into() && !is_to_spare(it)),
+            Some(route)
+                .filter(|it| it.header.protocol == ROUTE_PROTOCOL.into() && !is_to_spare(it)),
         )
     })
     .await?;
@@ -86,20 +87,20 @@ pub(super) async fn guards() -> Result<Vec<RouteMessage>, HostError> {
 }
 
 /// Adds the routes that are missing. Returns their destinations, and those of the present routes that are no
-/// longer wanted.
+/// longer wanted. `number_of` returns the number that a table has on this host.
 pub(super) async fn add(
     bridge: &Bridge,
     wanted: Vec<Entry>,
-    numbers: &Numbers,
+    number_of: impl Fn(u32) -> u32,
     mut stale: Vec<RouteMessage>,
 ) -> Result<(Vec<IpNet>, Vec<RouteMessage>), HostError> {
-    let place = |entry: Entry| Entry { table: numbers.of(entry.table), ..entry };
+    let place = |entry: Entry| Entry { table: number_of(entry.table), ..entry };
     let mut missing = BTreeSet::from_iter(wanted.into_iter().map(place));
     stale.retain(|route| {
-        let is_current = route.header.protocol == PROTOCOL.into();
+        let is_current = route.header.protocol == ROUTE_PROTOCOL.into();
         !(is_current && Entry::read(route).is_some_and(|entry| missing.remove(&entry)))
     });
-    let [networks, guards] = [NETWORKS_TABLE, GUARD_TABLE].map(|table| numbers.of(table.into()));
+    let [networks, guards] = [NETWORKS_TABLE, GUARD_TABLE].map(|table| number_of(table.into()));
     // An IPv6 socket that has taken a guard keeps it until the guard itself changes, so each is renewed after its route.
     let restored = missing.iter().filter(|it| it.table == networks && it.to.addr().is_ipv6());
     let renewed = restored.map(|it| Entry { next: Next::Discard, table: guards, to: it.to });

@@ -9,13 +9,14 @@ use netlink_packet_route::rule::{
     RuleAction, RuleAttribute, RuleFlags, RuleMessage, RulePortRange,
 };
 use rtnetlink::Handle;
+use weft_layout::ROUTE_PROTOCOL;
 use weft_layout::marks::{FROM_OUTSIDE, OWN_STREAM, WAY, Way};
 use weft_layout::rules::{
     DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, LAN_TABLE, MAIN_RULE, NETWORKS_TABLE, NODES_TABLE,
 };
 use weft_wiring::messages::family_of;
 
-use super::{GUARD_SOURCE, PROTOCOL};
+use super::GUARD_SOURCE;
 use crate::HostError;
 use crate::foreign_rules::is_own;
 use crate::routes::NETWORK_PREFIX;
@@ -189,7 +190,7 @@ fn rule<const N: usize>(
     rule.header.action = if table.is_some() { RuleAction::ToTable } else { RuleAction::Nop };
     rule.header.table = table.unwrap_or(0);
     rule.attributes =
-        vec![RuleAttribute::Priority(priority), RuleAttribute::Protocol(PROTOCOL.into())];
+        vec![RuleAttribute::Priority(priority), RuleAttribute::Protocol(ROUTE_PROTOCOL.into())];
     rule.attributes.extend(conditions);
     rule
 }

@@ -15,13 +15,13 @@ use weft_policy::nft::{Key, Table, TableId};
 
 use super::Options;
 use super::drops::{self, Log};
+use super::request::{Reply, Request};
 use super::worker::Worker;
 use crate::Kept;
-use crate::firewall::dropped::Sample;
 use crate::firewall::passage::TestPort;
 use crate::forwarding::Routers;
 use crate::netfilter::listener::Listener;
-use crate::netfilter::monitor::{self, Seen};
+use crate::netfilter::monitor;
 
 /// The handle of the thread.
 #[derive(Debug)]
@@ -31,27 +31,6 @@ pub struct Enforcer {
     log: Arc<Mutex<Log>>,
     _listeners: [Option<Listener>; 2],
 }
-
-/// A request to the thread.
-#[derive(Debug)]
-pub(super) enum Request {
-    Enforce(u64, Arc<PolicyState>),
-    Host(HostState, Routers, Reply<bool>),
-    Interfaces(Vec<String>),
-    Latch(Reply<()>),
-    Bypassed(Reply<()>),
-    Replace(&'static TableId, Option<Table<String>>, Reply<()>),
-    Find(&'static TableId, &'static str, Vec<Key>, Reply<Vec<Key>>),
-    Count(Vec<PolicyStatus>, oneshot::Sender<Vec<PolicyStatus>>),
-    Check(Vec<Attachment>, oneshot::Sender<Vec<Attachment>>),
-    Rerouted(Vec<ipnet::IpNet>, Reply<()>),
-    Note(Seen),
-    Sample(Sample),
-    Stop(Kept),
-}
-
-/// The channel for the result of a request about an optional table.
-type Reply<T> = oneshot::Sender<Result<T, Diagnosis>>;
 
 impl Enforcer {
     /// Starts the thread. It reports each completed request on `events`. If a newer request replaces one, only the

@@ -127,7 +127,7 @@ impl Kernel {
         };
         let known = self.installed.take();
         let before = known.as_ref().map(|known| known.state.clone());
-        self.was_flushed |= known.is_none() && !crate::examine::has_policies();
+        self.was_flushed |= known.is_none() && !super::has_policies();
         let Step { installed, changes, mut tightening, moved } =
             rules.step(&mut self.selections, known, state, transit);
         let Installed { state, ruleset, .. } = &installed;
@@ -227,7 +227,7 @@ impl Kernel {
 
     /// Returns whether the rules of an earlier daemon are in force.
     pub(super) fn has_inherited_rules(&self) -> bool {
-        self.is_first && crate::examine::has_policies()
+        self.is_first && super::has_policies()
     }
 
     /// Installs those of the optional tables again whose content is unknown. Returns an error message if one fails.

@@ -8,9 +8,10 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `enforcer`, `worker` | the requests; the thread that carries them out |
+//! | `enforcer`, `request`, `worker` | the handles; their requests; the thread that carries them out |
 //! | `kernel`, `step`, `store` | the order of changes; the content of the tables; their transactions |
 //! | `abilities` | what rules may do in this kernel |
+//! | `installed` | the tables that are in the kernel already |
 //! | `cuts` | ends the tracked flows that new rules deny |
 //! | `translations` | finds the tracked flows with an outdated translation |
 //! | `denials` | the numbers of packets that policies have denied |
@@ -21,7 +22,9 @@ mod cuts;
 mod denials;
 mod drops;
 mod enforcer;
+mod installed;
 mod kernel;
+mod request;
 mod step;
 mod store;
 #[cfg(test)]
@@ -35,6 +38,7 @@ use weft_api::diagnosis::Diagnosis;
 pub(crate) use abilities::Abilities;
 pub use denials::{Denials, read_denials};
 pub use enforcer::{Enforcer, OptionalTables};
+pub use installed::{has_policies, has_translations};
 pub(crate) use kernel::remove_tables;
 
 use crate::netfilter::transaction::NftError;

@@ -11,8 +11,8 @@ use super::translations::Former;
 use crate::netfilter::compare;
 use crate::netfilter::content::Fingerprint;
 use crate::netfilter::netlink::Netfilter;
+use crate::netfilter::objects::table_names;
 use crate::netfilter::transaction::{self, NftError};
-use crate::trace::table_names;
 
 /// The desired content of a table that only exists sometimes. `None` deletes it.
 pub(super) type Wanted = (&'static TableId, Option<Table<String>>);

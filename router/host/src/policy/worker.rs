@@ -18,8 +18,8 @@ use weft_desired::host::HostEvent;
 use weft_desired::policy::{Basis, PolicyEvent, PolicyState, Warnings};
 use weft_layout::host_ifname;
 
-use super::enforcer::Request;
 use super::kernel::{Damage, Kernel};
+use super::request::Request;
 use super::{Options, PolicyError};
 use crate::Kept;
 use crate::firewall::dropped::Dropped;

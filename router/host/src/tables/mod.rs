@@ -28,7 +28,7 @@ pub(crate) use masquerade::{OUTSIDE, masquerade};
 pub(crate) use nat::{balanced, host_nat, host_without_nat};
 pub(crate) use networks::{ALIASES, aliases_in, evidence, local_networks, networks};
 pub(crate) use plain_routes::{
-    Card, NextHop, ROUTE_END, ROUTE_USE_SECONDS, RouteEnds, USED_ROUTES, plain_routes,
+    Card, NextHop, ROUTE_USE_SECONDS, RouteEnds, USED_ROUTES, plain_routes,
 };
 pub(crate) use published::{port_maps, protocol};
 pub(crate) use queries::add_dns_port;

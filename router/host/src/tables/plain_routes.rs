@@ -15,12 +15,10 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use weft_layout::ROUTE_END;
 use weft_layout::marks::PASSED;
 use weft_layout::rules::{FamilyWords, INGRESS, PLAIN_ROUTES};
 use weft_policy::nft::{Key, Table, Value};
-
-/// See [`weft_layout::ROUTE_PORT`].
-pub(crate) const ROUTE_END: &str = "weft-route-end";
 
 /// The set with the MAC addresses of the peers to which Pods have sent packets within [`ROUTE_USE_SECONDS`].
 pub(crate) const USED_ROUTES: &str = "recent";

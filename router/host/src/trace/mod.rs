@@ -23,13 +23,13 @@ use std::time::{Duration, Instant};
 
 use weft_api::publish::PortProtocol;
 use weft_api::trace::{LegEnd, Tuple};
+use weft_layout::ROUTE_END;
 use weft_layout::rules::TableFamily;
 
 use crate::netfilter::flow;
-use crate::netfilter::netlink::{DUMP, Netfilter, Request, text};
-use crate::netfilter::objects::{GET_TABLE, TABLE};
+use crate::netfilter::netlink::Netfilter;
+use crate::netfilter::objects::table_names;
 use crate::netfilter::transaction::{self, Deferred};
-use crate::tables::ROUTE_END;
 pub use events::Sighting;
 use events::{Event, FAMILIES};
 use inject::Injector;
@@ -266,15 +266,6 @@ impl Drop for Watch {
     fn drop(&mut self) {
         self.flows.iter().for_each(|tuple| flow::delete(&mut self.netlink, *tuple));
     }
-}
-
-/// Returns the names of the tables of a family, or of all families for 0.
-pub(crate) fn table_names(netlink: &mut Netfilter, family: u8) -> Vec<String> {
-    let mut names = Vec::new();
-    // The kernel may lack the family.
-    let _ = netlink
-        .ask(&Request::tables(GET_TABLE, DUMP, family), |table| names.push(text(table, TABLE)));
-    names
 }
 
 /// Removes the tables of earlier traces: those from a saved ruleset, or of a process that was killed with its children.

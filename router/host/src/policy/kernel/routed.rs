@@ -10,10 +10,10 @@ use weft_layout::marks::FROM_OUTSIDE;
 use weft_layout::rules::{NAT, NETWORKS};
 
 use super::Kernel;
-use crate::examine::has_rules;
 use crate::forwarding::Routers;
 use crate::netfilter::conntrack::Ending;
 use crate::policy::cuts::own_addresses;
+use crate::policy::installed::has_rules;
 use crate::policy::step::external;
 use crate::policy::store::Wanted;
 use crate::policy::translations::{Former, Translations, is_unexposed};
