@@ -22,6 +22,7 @@ use super::permits::Permits;
 use super::reload::{Launch, Reloader};
 use super::store::{Store, WriteRequest, Writer};
 use super::tables;
+use super::traces::Traces;
 use super::traffic::History;
 use super::underlay::{is_inside, may_be_captured};
 
@@ -53,7 +54,7 @@ pub(super) struct Components {
     pub(super) knows_secret: bool,
     pub(super) permits: Arc<Permits>,
     pub(super) history: History,
-    pub(super) traces: super::api::Traces,
+    pub(super) traces: Traces,
     pub(super) docker_backlog: weft_docker::Backlog,
     pub(super) docker_host: Arc<super::docker::DockerHost>,
     /// The reset that the engine requested. It is executed when the node has stopped.

@@ -11,9 +11,8 @@ use weft_gossip::ipam::Init;
 use weft_gossip::{Config, Inheritance, Level, Node, Time, Trust};
 
 use super::clock::Clock;
-use super::preflight::saved_trust;
 use super::random::random;
-use super::store::{Store, read_inheritance};
+use super::store::{Store, read_inheritance, saved_trust};
 
 /// The range of a node that is in no ring, and so can be restored with any.
 const ANY_RANGE: &str = "10.32.0.0/12";

@@ -11,7 +11,8 @@
 //! | `underlay` | connects the engine's paths with the host's routing |
 //! | `dns` | the DNS server for the names of Pods and nodes |
 //! | `store` | the data directory |
-//! | `api` | the control socket and the status port |
+//! | `control_socket`, `api` | the control socket; its requests, and the status port |
+//! | `traces` | the traces in which this node takes part |
 //! | `check` | the checks of `weft check` |
 //! | `metrics` | the metrics that `/metrics` exports |
 //! | `traffic` | the traffic with each peer, that of each Pod, and the last hour |
@@ -35,6 +36,7 @@ mod arrivals;
 mod check;
 mod clock;
 mod components;
+mod control_socket;
 mod declared;
 mod dns;
 mod docker;
@@ -61,6 +63,7 @@ mod start;
 mod store;
 mod tables;
 mod takeover;
+mod traces;
 mod traffic;
 mod underlay;
 mod uninstall;

@@ -18,9 +18,10 @@ use weft_forwarding::{Arrival, Pair};
 use weft_gossip::{DiskWrite, Time, Trust};
 use weft_host::{HostRequest, Kept};
 
-use super::api::{Command, ControlSocket};
+use super::api::Command;
 use super::clock::Clock;
 use super::components::Components;
+use super::control_socket::ControlSocket;
 use super::error::LaunchError;
 use super::links::{Ending, LinkEvent, NewLink};
 use super::permits::Standing;

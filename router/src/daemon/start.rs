@@ -25,9 +25,10 @@ use weft_layout::{CHECK_PORT, Mac, TAP_NAME};
 use weft_netio::opener::Opener;
 use weft_netio::tap::{Tap, TapError};
 
-use super::api::{self, CommandSender, ControlSocket};
+use super::api::{self, CommandSender};
 use super::clock::Clock;
 use super::components::Components;
+use super::control_socket::ControlSocket;
 use super::dns::Dns;
 use super::docker::DockerHost;
 use super::error::LaunchError;
@@ -42,8 +43,9 @@ use super::proof::Proof;
 use super::random::random;
 use super::run::{Inputs, Running};
 use super::settings::{gossip_config, keep_used_level, kernel_settings, limit_warning, settings};
-use super::store::{Recovered, Store, Writer, format0, read_inheritance};
+use super::store::{Recovered, Store, Writer, format0, read_inheritance, saved_trust};
 use super::takeover::open_store;
+use super::traces::Traces;
 use super::traffic::History;
 
 /// The length of each queue to the event loop. When a queue is full, its senders wait or drop events.
@@ -183,7 +185,7 @@ async fn start_parts(
     let writer =
         Writer::start(&store, journal, move |result| drop(saved_events.blocking_send(result)));
 
-    socket.serve(commands.clone());
+    socket.serve(api::router(commands.clone()));
     let docker_backlog = weft_docker::Backlog::default();
     let docker_host = Arc::new(DockerHost::new(
         dns.as_ref().map(Dns::resolvers),
@@ -245,7 +247,7 @@ async fn start_parts(
         permits,
         history: History::default(),
         network_watch,
-        traces: api::Traces::default(),
+        traces: Traces::default(),
         arrivals: super::arrivals::SavedArrivals::load(&config.socket),
         docker_backlog,
         docker_host,
@@ -365,7 +367,7 @@ async fn trust(
     store: &Store,
     identity: &Identity,
 ) -> Result<Trust, LaunchError> {
-    if let Some(trust) = preflight::saved_trust(store.dir(), secrets, identity)? {
+    if let Some(trust) = saved_trust(store.dir(), secrets, identity)? {
         return Ok(trust);
     }
     let token = config.join.as_ref().ok_or_else(|| {

@@ -34,7 +34,7 @@ use crate::daemon::dns::host_search;
 const MAX_MATRIX: usize = 500;
 
 /// Returns all routes.
-pub(super) fn router(commands: CommandSender) -> axum::Router {
+pub(in crate::daemon) fn router(commands: CommandSender) -> axum::Router {
     views()
         .route(&format!("{}/{{node}}/{{*path}}", path::AT), get(remote::ask).post(remote::ask))
         .route(path::SETTINGS, read(settings::running))

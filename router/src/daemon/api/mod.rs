@@ -3,6 +3,7 @@
 //! The HTTP handlers have no state. Each one sends a command to the event loop, and returns its reply. A new request
 //! needs a method of the component that serves it, its types in `weft-api`, and a route in `views` or `control`.
 
+mod answer;
 mod control;
 mod done;
 mod flows;
@@ -10,7 +11,6 @@ mod members;
 mod objects;
 mod remote;
 mod settings;
-mod socket;
 mod status;
 mod trace;
 mod views;
@@ -30,10 +30,9 @@ use weft_engine::Caller;
 
 use super::components::Components;
 
-pub(super) use remote::answerer;
+pub(super) use answer::answerer;
+pub(super) use control::router;
 pub(super) use settings::reload_on_hangup;
-pub(super) use socket::ControlSocket;
-pub(super) use trace::Traces;
 
 pub(super) use status::serve as serve_status;
 

@@ -1,57 +1,30 @@
 //! Requests for the data of another node: `/v1/at/NODE/...`. They travel as queries on the connection to it.
 
-use std::sync::Arc;
-
-use axum::body::{Body, Bytes, to_bytes};
+use axum::body::Bytes;
 use axum::extract::{Json, Path, RawQuery, State};
-use axum::http::{Request, StatusCode, header};
+use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use tower::ServiceExt;
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_crypto::PeerName;
 use weft_engine::resolve;
 
-use super::views::views;
-use super::{ApiError, CommandSender, flows, invalid, not_ready, trace};
+use super::{ApiError, CommandSender, not_ready};
 use crate::daemon::components::Components;
-use crate::daemon::links::{Answerer, MAX_ANSWER, Query, QueryAnswer, QuerySender};
+use crate::daemon::links::{Answerer, Query, QueryAnswer, QuerySender};
 
 /// A node that can be asked.
 struct Node {
     peer: PeerName,
     /// The node's name for people.
     label: String,
-    /// The connection to it; `None` for this node itself.
-    sender: Option<QuerySender>,
+    reach: Reach,
 }
 
-/// Returns the function that answers the queries of other nodes.
-pub(in crate::daemon) fn answerer(commands: CommandSender) -> Answerer {
-    let views = views().route(trace::WATCH, axum::routing::post(trace::watch));
-    let views = views.route(flows::REPORT, axum::routing::post(flows::report));
-    let views = views.fallback(refuse).method_not_allowed_fallback(refuse);
-    let views = views.with_state(commands);
-    Arc::new(move |peer, query| Box::pin(answer(views.clone(), peer, query)))
-}
-
-/// Lets the routes of the control socket answer a query.
-async fn answer(views: axum::Router, peer: PeerName, Query { path, body }: Query) -> QueryAnswer {
-    let method = if body.is_empty() { "GET" } else { "POST" };
-    let request = Request::builder().method(method).uri(path).extension(peer);
-    let request = request.header(header::CONTENT_TYPE, "application/json").body(Body::from(body));
-    let response = match request {
-        Ok(request) => views.oneshot(request).await.unwrap_or_else(|never| match never {}),
-        Err(error) => invalid(error.to_string()).into_response(),
-    };
-    let status = response.status().as_u16();
-    match to_bytes(response.into_body(), MAX_ANSWER).await {
-        Ok(body) => QueryAnswer { status, body: body.to_vec() },
-        Err(_) => QueryAnswer { status: 500, body: Vec::new() },
-    }
-}
-
-async fn refuse() -> ApiError {
-    invalid("other nodes only answer requests that change nothing".to_owned())
+/// The means by which a query gets to a node.
+enum Reach {
+    /// It is this node itself.
+    Own(Answerer),
+    Link(QuerySender),
 }
 
 /// Passes a request on to another node.
@@ -77,9 +50,9 @@ pub(super) async fn send(
     let name = node.clone();
     commands.connect(move |parts| resolve(parts.engine.gossip(), &name)).await?;
     let Json(node) = commands.call(move |parts, caller| caller.send(find(parts, &node))).await?;
-    let answer = match &node.sender {
-        Some(sender) => sender.ask(&query).await,
-        None => Ok(answerer(commands.clone())(node.peer, query).await),
+    let answer = match &node.reach {
+        Reach::Link(sender) => sender.ask(&query).await,
+        Reach::Own(answer) => Ok(answer(node.peer, query).await),
     };
     answer.map_err(|error| not_ready(format!("{} does not answer: {error}", node.label)))
 }
@@ -88,11 +61,11 @@ fn find(parts: &Components, node: &str) -> Result<Node, ErrorBody> {
     let peer = resolve(parts.engine.gossip(), node)?;
     let label = parts.engine.mesh.label(peer);
     if peer == parts.name {
-        return Ok(Node { peer, label, sender: None });
+        return Ok(Node { peer, label, reach: Reach::Own(parts.links.answerer()) });
     }
     let link = parts.engine.mesh.link_to(peer);
     match link.and_then(|link| parts.links.get(link.id)) {
-        Some(link) => Ok(Node { peer, label, sender: Some(link.queries()) }),
+        Some(link) => Ok(Node { peer, label, reach: Reach::Link(link.queries()) }),
         None => Err(ErrorBody {
             code: ErrorCode::NotReady,
             message: format!(

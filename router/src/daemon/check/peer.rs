@@ -16,7 +16,8 @@ use weft_input::for_shell;
 
 use crate::daemon::links::{self, Channel, Reached};
 use crate::daemon::random::random;
-use crate::daemon::{preflight, store};
+use crate::daemon::store;
+use crate::daemon::store::saved_trust;
 
 const NAME: &str = "peer";
 
@@ -125,8 +126,5 @@ async fn over_udp(
 /// Returns the certificates of this node, in the same way as at its start. A host that has never been a member has none.
 fn trust(host: &HostSettings, secret_file: Option<&Path>, identity: &Identity) -> Trust {
     let secrets = secret_file.and_then(|file| Some(read_secrets(file).ok()?.0));
-    preflight::saved_trust(&host.data_dir, secrets.as_ref(), identity)
-        .ok()
-        .flatten()
-        .unwrap_or_default()
+    saved_trust(&host.data_dir, secrets.as_ref(), identity).ok().flatten().unwrap_or_default()
 }

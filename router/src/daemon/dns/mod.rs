@@ -11,7 +11,7 @@
 //! | `forward`, `upstream`, `watched` | names outside the mesh; the host's name servers; its files |
 //! | `hidden` | name servers of the host whose addresses are in the mesh |
 //! | `exits` | the queries of Pods that take an exit |
-//! | `sandboxes` | the queries that containers of Docker send to their resolver |
+//! | `sandboxes`, `sandbox` | the queries that containers of Docker send to their resolver; the namespace of one |
 //! | `resolved` | systemd-resolved, which sends the host's own queries here |
 
 mod clients;
@@ -19,6 +19,7 @@ mod exits;
 mod forward;
 mod hidden;
 mod resolved;
+mod sandbox;
 mod sandboxes;
 mod server;
 mod upstream;

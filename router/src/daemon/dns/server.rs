@@ -23,7 +23,7 @@ use weft_server_limits::{Activity, DNS, Slots, accept};
 
 use super::clients::{Client, Clients};
 use super::forward::Forwarder;
-use super::sandboxes::Sandbox;
+use super::sandbox::Sandbox;
 use super::{Shared, count, lock, resolved};
 use crate::daemon::random::random;
 

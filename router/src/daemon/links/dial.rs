@@ -9,7 +9,7 @@ use weft_gossip::{DialError, Endpoint, Retry};
 use weft_netio::udp::{canonical, has_ipv6};
 
 use super::handshake::{self, Admitted, HandshakeError, error_code};
-use super::socket::SharedPaths;
+use super::socket_paths::SharedPaths;
 use super::{ControlLinks, Counters, LinkEvent, SharedState, endpoint};
 
 impl ControlLinks {

@@ -14,7 +14,7 @@ use weft_dataplane::{PairSender, TunnelReceiver};
 use weft_netio::udp::bind_free_port;
 
 use super::canonical;
-use super::socket::SharedPaths;
+use super::socket_paths::SharedPaths;
 
 /// The time for which a new port is kept, so that its probes can get replies.
 const MIN_LIFE: Duration = Duration::from_millis(3500);

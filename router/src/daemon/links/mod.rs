@@ -21,6 +21,7 @@ mod reach;
 mod rekey;
 mod slots;
 mod socket;
+mod socket_paths;
 mod stream_ends;
 mod stream_socket;
 mod streams;
@@ -55,7 +56,8 @@ pub(super) use join::{NO_MEMBER, UNKNOWN_TOKEN, redeem};
 pub(super) use link::Link;
 pub(super) use query::{Answer as QueryAnswer, Answerer, MAX_ANSWER, Query, QuerySender};
 pub(super) use reach::{Channel, Reached, reach};
-use socket::{FRESH_PORT, PathSocket, Routes, Senders, SharedPaths};
+use socket::{PathSocket, Senders};
+use socket_paths::{FRESH_PORT, Routes, SharedPaths};
 pub(super) use stream_ends::{dial_for, on_streams};
 use streams::{Receivers, Streams};
 
@@ -268,6 +270,11 @@ impl ControlLinks {
     pub(super) fn decline(&self, new: NewLink, code: CloseCode) {
         debug!(peer = new.info.peer.short(), "declining a connection");
         new.admitted.connection.close(error_code(code), b"");
+    }
+
+    /// Returns the function that answers queries to this node.
+    pub(super) fn answerer(&self) -> Answerer {
+        self.shared.answerer.clone()
     }
 
     /// Returns a link, unless it has ended.

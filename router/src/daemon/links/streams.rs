@@ -16,7 +16,7 @@ use weft_forwarding::{Stream, StreamId, is_quic};
 use weft_stream::{Class, Connection, Datagrams, Queue};
 
 use super::LinkEvent;
-use super::socket::SharedPaths;
+use super::socket_paths::SharedPaths;
 
 /// The time in which a path must begin to use a new stream.
 const UNUSED_TIME: Duration = Duration::from_secs(15);

@@ -9,17 +9,17 @@ use tracing::subscriber::NoSubscriber;
 use weft_api::diagnosis::Diagnosis;
 use weft_config::Config;
 use weft_crypto::{Identity, Secrets};
-use weft_engine::{Kind, SavedMembership, read_attachments};
+use weft_engine::{Kind, read_attachments};
 use weft_gossip::ipam::IpamRestoreError;
-use weft_gossip::{Node, RestoreError, Time, Trust};
+use weft_gossip::{Node, RestoreError, Time};
 
 use super::Holder;
-use crate::daemon::api::ControlSocket;
+use crate::daemon::control_socket::ControlSocket;
 use crate::daemon::permits::Permits;
 use crate::daemon::pod;
 use crate::daemon::random::random;
 use crate::daemon::settings::{gossip_config, keep_used_level};
-use crate::daemon::store::{self, Recovered, Store, StoreError};
+use crate::daemon::store::{self, Recovered, Store};
 
 /// Checks that the control socket can be bound.
 pub(super) fn socket(config: &Config, holder: Holder<'_>) -> Result<(), Diagnosis> {
@@ -64,7 +64,7 @@ fn restore(
     let dir = &config.data_dir;
     let identity = store::read_identity(dir)?.unwrap_or_else(|| Identity::from_seed(random()));
     let identity = Arc::new(identity);
-    let trust = saved_trust(dir, secrets, &identity)?.unwrap_or_default();
+    let trust = store::saved_trust(dir, secrets, &identity)?.unwrap_or_default();
     let inheritance = store::read_inheritance(dir)?.unwrap_or_default();
     if secrets.is_some() && trust.authorities.iter().any(|key| inheritance.has_replaced(*key)) {
         let cause = "this host was reset in a locked mesh, but has a secret from before the lock: a mesh with that \
@@ -90,21 +90,6 @@ fn restore(
             .advise("change it on all nodes as docs/howto/change-the-address-range.md describes"),
         _ => error.diagnosis(),
     })
-}
-
-/// Returns the trusted authorities and this node's certificates: from the secret of the mesh, or from an earlier start.
-pub(in crate::daemon) fn saved_trust(
-    dir: &Path,
-    secrets: Option<&Secrets>,
-    identity: &Identity,
-) -> Result<Option<Trust>, StoreError> {
-    if let Some(secrets) = secrets {
-        return Ok(Some(Trust::from_secrets(secrets, identity.name())));
-    }
-    let saved = store::read_json::<SavedMembership>(dir, Kind::Membership.file_name())?;
-    saved
-        .map(|saved| saved.trust().ok_or_else(|| store::invalid_json(dir, Kind::Membership)))
-        .transpose()
 }
 
 /// Checks that files can be created in a directory, which need not exist yet.

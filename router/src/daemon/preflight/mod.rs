@@ -20,7 +20,7 @@ use weft_crypto::Secrets;
 
 use super::pod;
 use super::store::Store;
-pub(super) use files::{is_same_file, saved_trust};
+pub(super) use files::is_same_file;
 pub(super) use host::{Role, capabilities, range};
 pub(super) use ports::{bind_status, bind_streams, bind_udp};
 

@@ -5,9 +5,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use nix::fcntl::{Flock, FlockArg};
-use weft_engine::{Kind, SavedStart};
+use weft_crypto::{Identity, Secrets};
+use weft_engine::{Kind, SavedMembership, SavedStart};
+use weft_gossip::Trust;
 
-use super::{Journal, Recovered, StoreError, format0, read_json, reset};
+use super::{Journal, Recovered, StoreError, format0, invalid_json, read_json, reset};
 
 /// Checks that the directory belongs to the user of this process.
 pub(in crate::daemon) fn check_owner(dir: &Path) -> Result<(), StoreError> {
@@ -36,4 +38,17 @@ pub(in crate::daemon) fn inspect(dir: &Path) -> Result<Option<Recovered>, StoreE
     let was_used = last.is_some_and(|last| last.place.is_some());
     // A running daemon may change the files during the first attempt.
     Journal::inspect(dir, was_used).or_else(|_| Journal::inspect(dir, was_used)).map(Some)
+}
+
+/// Returns the trusted authorities and this node's certificates: from the secret of the mesh, or from an earlier start.
+pub(in crate::daemon) fn saved_trust(
+    dir: &Path,
+    secrets: Option<&Secrets>,
+    identity: &Identity,
+) -> Result<Option<Trust>, StoreError> {
+    if let Some(secrets) = secrets {
+        return Ok(Some(Trust::from_secrets(secrets, identity.name())));
+    }
+    let saved = read_json::<SavedMembership>(dir, Kind::Membership.file_name())?;
+    saved.map(|saved| saved.trust().ok_or_else(|| invalid_json(dir, Kind::Membership))).transpose()
 }

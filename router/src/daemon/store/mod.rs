@@ -65,7 +65,7 @@ use weft_engine::Kind;
 
 use crate::daemon::random::random;
 pub(super) use future::check_versions;
-pub(super) use inspect::{check_owner, check_unlocked, inspect};
+pub(super) use inspect::{check_owner, check_unlocked, inspect, saved_trust};
 pub(super) use journal::{Journal, Recovered};
 pub(super) use reset::read_inheritance;
 pub use sync_journal::SyncJournal;

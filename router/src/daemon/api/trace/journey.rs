@@ -17,10 +17,10 @@ use weft_api::trace::{
 };
 use weft_engine::FirstPacket;
 
-use super::station::{self, Task};
-use super::{WATCH, words};
+use super::{WATCH, station, words};
 use crate::daemon::api::{ApiError, CommandSender, remote};
 use crate::daemon::links::Query;
+use crate::daemon::traces::Task;
 
 /// The maximum time for one packet. It is less than the time for which an idle node keeps its rules.
 const DEADLINE: Duration = Duration::from_secs(15);

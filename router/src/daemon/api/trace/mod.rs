@@ -10,7 +10,6 @@ mod journey;
 mod station;
 mod words;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::extract::{Json, State};
@@ -19,6 +18,7 @@ use tokio::time::{sleep, timeout};
 use weft_api::trace::{Journey, TraceRequest, WatchReply, WatchRequest};
 
 use super::{ApiError, ApiResult, CommandSender, JsonBody, not_ready, unreadable};
+use crate::daemon::traces::Task;
 
 /// The route for [`WatchRequest`]. Only other nodes use it.
 pub(super) const WATCH: &str = "/v1/trace/watch";
@@ -31,15 +31,6 @@ const RESULT_TIME: Duration = Duration::from_secs(10);
 /// The time for which a request waits for the result. A node answers one query of each peer at a time, so two nodes that
 /// waited for each other's traces would block these.
 const POLL_TIME: Duration = Duration::from_millis(100);
-
-/// The traces in which this node takes part.
-#[derive(Debug, Default)]
-pub(in crate::daemon) struct Traces {
-    /// Those that it leads, by the client's number.
-    journeys: BTreeMap<u32, watch::Receiver<Option<Journey>>>,
-    /// Those that it watches, by their token, each with its leader's key.
-    stations: BTreeMap<u32, (u64, station::Handle)>,
-}
 
 fn busy() -> ApiError {
     not_ready("too many traces are running: try again in a few seconds".to_owned())
@@ -79,5 +70,5 @@ pub(super) async fn watch(
     request: JsonBody<WatchRequest>,
 ) -> ApiResult<WatchReply> {
     let Json(WatchRequest { token, key, order }) = request.map_err(unreadable)?;
-    station::ask(&commands, token, key, station::Task::Order(order)).await.map(Json)
+    station::ask(&commands, token, key, Task::Order(order)).await.map(Json)
 }

@@ -19,6 +19,7 @@ use super::words::is_mesh_port;
 use super::{MAX_TRACES, busy};
 use crate::daemon::api::{ApiError, CommandSender, not_ready};
 use crate::daemon::components::Components;
+use crate::daemon::traces::{Call, Task};
 
 /// The time without an order after which the rules are removed.
 const IDLE_TIME: Duration = Duration::from_secs(20);
@@ -26,18 +27,6 @@ const IDLE_TIME: Duration = Duration::from_secs(20);
 const MAX_TASKS: usize = 128;
 /// The time that a node waits for a packet. It includes the repetition of an ARP request.
 const PATIENCE: Duration = Duration::from_millis(1200);
-
-/// A task of the thread.
-#[derive(Debug)]
-pub(super) enum Task {
-    Order(Order),
-    /// Send the first packet. Only this node itself asks for that.
-    Send(FirstPacket),
-}
-
-type Call = (Task, oneshot::Sender<io::Result<WatchReply>>);
-pub(super) type Handle = mpsc::SyncSender<Call>;
-
 /// Passes a task to the thread of a trace. [`Order::Begin`] starts the thread.
 pub(super) async fn ask(
     commands: &CommandSender,

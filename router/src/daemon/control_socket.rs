@@ -10,12 +10,9 @@ use tokio::task::JoinHandle;
 use weft_api::diagnosis::Diagnosis;
 use weft_server_limits::{CONTROL, http};
 
-use super::CommandSender;
-use super::control::router;
-
 /// The bound socket. Its file is deleted when this is dropped.
 #[derive(Debug)]
-pub(in crate::daemon) struct ControlSocket {
+pub(super) struct ControlSocket {
     path: PathBuf,
     listener: Option<UnixListener>,
     server: Option<Server>,
@@ -34,7 +31,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl ControlSocket {
     /// Checks that the path is free, or has the socket of a daemon that was killed.
-    pub(in crate::daemon) fn check_vacant(path: &Path) -> Result<(), Diagnosis> {
+    pub(super) fn check_vacant(path: &Path) -> Result<(), Diagnosis> {
         let (state, fix) = match std::fs::symlink_metadata(path) {
             Ok(found) if !found.file_type().is_socket() => {
                 ("exists and is not a socket", "remove it")
@@ -49,7 +46,7 @@ impl ControlSocket {
     }
 
     /// Binds the socket with mode 0600. Replaces the socket of a daemon that was killed, but not that of a running one.
-    pub(in crate::daemon) fn bind(path: &Path) -> Result<Self, Diagnosis> {
+    pub(super) fn bind(path: &Path) -> Result<Self, Diagnosis> {
         let fail = |action, error| format!("cannot {action} {}: {error}", path.display());
         if let Some(dir) = path.parent() {
             std::fs::create_dir_all(dir).map_err(|e| fail("create the directory of", e))?;
@@ -66,13 +63,8 @@ impl ControlSocket {
         Ok(socket)
     }
 
-    /// Serves requests until the socket is closed or the runtime ends.
-    pub(in crate::daemon) fn serve(&mut self, commands: CommandSender) {
-        self.serve_routes(router(commands));
-    }
-
     /// Serves Docker's drivers on a second socket next to this one.
-    pub(in crate::daemon) fn serve_docker(
+    pub(super) fn serve_docker(
         &self,
         backlog: weft_docker::Backlog,
         host: std::sync::Arc<dyn weft_docker::Host>,
@@ -81,11 +73,12 @@ impl ControlSocket {
         // The owner of the control socket owns this one too. `weft answer-docker` may have answered there so far.
         let _ = std::fs::remove_file(&path);
         let mut socket = Self::bind(&path)?;
-        socket.serve_routes(weft_docker::start(self.path.clone(), backlog, host));
+        socket.serve(weft_docker::start(self.path.clone(), backlog, host));
         Ok(socket)
     }
 
-    fn serve_routes(&mut self, app: axum::Router) {
+    /// Serves requests until the socket is closed or the runtime ends.
+    pub(super) fn serve(&mut self, app: axum::Router) {
         if let Some(listener) = self.listener.take() {
             let (open, closed) = oneshot::channel();
             let task = tokio::spawn(async move {
@@ -97,7 +90,7 @@ impl ControlSocket {
 
     /// Deletes the socket and accepts no more requests. The returned future waits until the current requests are
     /// complete.
-    pub(in crate::daemon) fn close(mut self) -> impl Future<Output = ()> {
+    pub(super) fn close(mut self) -> impl Future<Output = ()> {
         let task = self.server.take().map(|Server { open, task }| {
             drop(open);
             task
