@@ -117,6 +117,26 @@ pub(super) fn peer_addresses(mesh: &Mesh) -> impl Iterator<Item = IpNet> {
     mesh.links().filter_map(move |(peer, _)| live(peer)).map(IpNet::from)
 }
 
+/// The addresses outside the mesh that this host reaches itself.
+struct Own {
+    /// See [`Networks::own_networks`].
+    networks: BTreeSet<IpNet>,
+    /// The prefixes that it announces as a gateway, if their routes work.
+    prefixes: BTreeSet<IpNet>,
+}
+
+/// For each prefix, the MAC address of the host or the local Pod that receives its packets, if one does.
+type Receivers = BTreeMap<IpNet, Option<Mac>>;
+
+/// Returns the prefixes that have a receiver, without the longer ones within them.
+fn served_pieces(receivers: &Receivers) -> Vec<(IpNet, Mac)> {
+    let (prefixes, mut pieces) = (receivers.keys().copied().collect(), Vec::new());
+    for (prefix, mac) in receivers.iter().filter_map(|(prefix, mac)| Some((*prefix, (*mac)?))) {
+        pieces.extend(without_longer(prefix, &prefixes).into_iter().map(|piece| (piece, mac)));
+    }
+    pieces
+}
+
 impl Networks {
     /// Returns the announcements of a prefix, the best one first.
     pub(super) fn offers_for(&self, prefix: IpNet) -> impl Iterator<Item = &Offer> {
@@ -219,24 +239,56 @@ impl Networks {
         forwarding: &mut Forwarding,
         state: &mut NetworkState,
     ) {
-        let us = self.settings.name;
-        let (gateway_to, own_prefixes) = self.working_routes();
+        let (gateway_to, prefixes) = self.working_routes();
         state.gateway_to = gateway_to;
-        let own_networks = self.own_networks(mesh);
-        let mut holes: BTreeSet<IpNet> = &own_networks | &own_prefixes;
-        holes.extend(peer_addresses(mesh));
+        let own = Own { networks: self.own_networks(mesh), prefixes };
+        let receivers = self.add_followed(mesh, policy, &own, forwarding, state);
+        // The host reaches its own networks at their real addresses. Only replies to other gateways are left for an alias.
+        let aliases = state.gateway_to.iter().filter_map(|route| route.alias);
+        let pieces = aliases.flat_map(|alias| without_longer(alias, &mesh.network().routed));
+        state.routes.extend(pieces.map(|piece| (piece, None)));
+        self.add_adjacent(mesh, &own, forwarding, state);
+        self.add_detours_while_down(&own, state);
+        state.served.extend(served_pieces(&receivers));
+        let untranslated: BTreeSet<IpNet> = &own.prefixes - &self.translated();
+        forwarding
+            .served
+            .extend(state.served.iter().filter(|(prefix, _)| !covers(&untranslated, *prefix)));
+        // The host's connections to Services, among them the daemon's own, need the default route until they are translated.
+        let lans = self.routes().map(|it| it.network).filter(|it| !self.is_for_services(*it));
+        state.lans.extend(lans.flat_map(|network| guarded_parts(network, mesh.network())));
+        // On a kernel path, the data plane would not see from which node a connection came.
+        if self.settings.trusted_subnets.is_empty() {
+            state.returns = merged(self.exposed_elsewhere(mesh, &own));
+        }
+    }
+
+    /// Adds the routes of the announcements that this node follows. Returns who receives their packets on this node.
+    fn add_followed(
+        &self,
+        mesh: &Mesh,
+        policy: &Policy,
+        own: &Own,
+        forwarding: &mut Forwarding,
+        state: &mut NetworkState,
+    ) -> Receivers {
+        let us = self.settings.name;
+        // The host reaches these without the mesh.
+        let mut unrouted: BTreeSet<IpNet> = &own.networks | &own.prefixes;
+        unrouted.extend(peer_addresses(mesh));
         let is_followed = |offers: &&Vec<Offer>| offers.iter().any(|it| it.refusal.is_none());
         let mut followed: Vec<_> =
             self.offers.iter().filter(|(_, offers)| is_followed(offers)).collect();
-        let cuts =
-            if followed.is_empty() { BTreeSet::new() } else { &holes | &mesh.network().routed };
+        // Longer routes of the host win too, so they are cut out of the announced prefixes.
+        let holes =
+            if followed.is_empty() { BTreeSet::new() } else { &unrouted | &mesh.network().routed };
         // Holes can cut equal pieces out of two prefixes. The longer prefix must come last.
         followed.sort_by_key(|(prefix, _)| prefix.prefix_len());
-        let mut served: BTreeMap<IpNet, Option<Mac>> = BTreeMap::new();
-        served.extend(self.own.exposed.iter().map(|lan| (*lan, state.host)));
+        let mut receivers = Receivers::new();
+        receivers.extend(self.own.exposed.iter().map(|lan| (*lan, state.host)));
         for (prefix, offers) in followed {
-            served.insert(*prefix, state.host.filter(|_| own_prefixes.contains(prefix)));
-            if holes.contains(prefix) {
+            receivers.insert(*prefix, state.host.filter(|_| own.prefixes.contains(prefix)));
+            if unrouted.contains(prefix) {
                 continue;
             }
             let allowed = || offers.iter().filter(|it| it.refusal.is_none());
@@ -249,7 +301,7 @@ impl Networks {
             });
             let local = own_pod.filter(|_| best.is_some_and(|best| best.node == us));
             match (own_pod, local) {
-                (_, Some((_, mac))) => drop(served.insert(*prefix, Some(mac))),
+                (_, Some((_, mac))) => drop(receivers.insert(*prefix, Some(mac))),
                 // Another node may reach this one, but not the best.
                 (Some((_, mac)), None) => forwarding.served.push((*prefix, mac)),
                 (None, None) => {}
@@ -257,18 +309,26 @@ impl Networks {
             let candidates: Vec<_> = allowed().filter_map(Offer::candidate).collect();
             let all = allowed().map(|it| it.node).collect();
             let place = forwarding.place_of(ranking::group(mesh, &candidates, all));
-            for piece in without_longer(*prefix, &cuts) {
+            for piece in without_longer(*prefix, &holes) {
                 forwarding.routed.insert(piece, place);
                 state.routes.insert(piece, local.map(|(pod, _)| pod));
             }
         }
-        // The host reaches its own networks at their real addresses. Only replies to other gateways are left for an alias.
-        let aliases = state.gateway_to.iter().filter_map(|route| route.alias);
-        let pieces = aliases.flat_map(|alias| without_longer(alias, &mesh.network().routed));
-        state.routes.extend(pieces.map(|piece| (piece, None)));
+        receivers
+    }
+
+    /// Adds the other gateways of the prefixes that this host reaches itself.
+    fn add_adjacent(
+        &self,
+        mesh: &Mesh,
+        own: &Own,
+        forwarding: &mut Forwarding,
+        state: &mut NetworkState,
+    ) {
+        let us = self.settings.name;
         for (prefix, offers) in &self.offers {
             let has_route = offers.iter().any(|offer| offer.refusal == Some(Refusal::OwnRoute));
-            if !has_route && !own_prefixes.contains(prefix) && !covers(&own_networks, *prefix) {
+            if !has_route && !own.prefixes.contains(prefix) && !covers(&own.networks, *prefix) {
                 continue;
             }
             let allowed = || offers.iter().filter(|it| it.is_allowed());
@@ -276,7 +336,7 @@ impl Networks {
             candidates.sort_by_key(|it| (it.rank, it.node));
             let group =
                 ranking::group_of_others(mesh, &candidates, allowed().map(|it| it.node).collect());
-            if own_prefixes.contains(prefix) && group.all.len() > 1 {
+            if own.prefixes.contains(prefix) && group.all.len() > 1 {
                 let is_replaced = candidates.first().is_some_and(|it| it.node != us);
                 state
                     .detours
@@ -291,39 +351,32 @@ impl Networks {
                 state.lans.extend(is_near.then_some(*prefix));
             }
         }
+    }
+
+    /// Adds the networks of this gateway that are down, and that another one announces too.
+    fn add_detours_while_down(&self, own: &Own, state: &mut NetworkState) {
+        let us = self.settings.name;
         // Connections that begin while the network is down must stay with the other gateway afterwards.
         let is_shared =
             |it: &IpNet| self.offers_for(*it).any(|it| it.node != us && it.is_allowed());
-        let down = self.routes().map(|it| it.prefix()).filter(|it| !own_prefixes.contains(it));
+        let down = self.routes().map(|it| it.prefix()).filter(|it| !own.prefixes.contains(it));
         for prefix in down.filter(is_shared) {
             state.detours.get_or_insert_default().prefixes.push(prefix);
         }
-        let prefixes = served.keys().copied().collect();
-        for (prefix, mac) in served.into_iter().filter_map(|(prefix, mac)| Some((prefix, mac?))) {
-            state
-                .served
-                .extend(without_longer(prefix, &prefixes).into_iter().map(|piece| (piece, mac)));
-        }
-        // The host's connections to Services, among them the daemon's own, need the default route until they are translated.
-        let own = self.routes().map(|it| it.network).filter(|it| !self.is_for_services(*it));
-        state.lans.extend(own.flat_map(|network| guarded_parts(network, mesh.network())));
-        let untranslated: BTreeSet<IpNet> = &own_prefixes - &self.translated();
-        forwarding
-            .served
-            .extend(state.served.iter().filter(|(prefix, _)| !covers(&untranslated, *prefix)));
+    }
 
-        // On a kernel path, the data plane would not see from which node a connection came.
-        if self.settings.trusted_subnets.is_empty() {
-            let may_forward = |node| mesh.node.rights_of(node).is_some_and(|it| it.outside_sources);
-            let exposed = mesh
-                .node
-                .networks()
-                .filter(|(node, _)| may_forward(*node))
-                .flat_map(|(_, it)| &it.exposed);
-            let is_foreign = |lan: &IpNet| {
-                !covers(&own_networks, *lan) && check_prefix(*lan, &self.settings.ranges).is_ok()
-            };
-            state.returns = merged(exposed.copied().filter(is_foreign));
-        }
+    /// Returns the networks to which hosts are exposed, and that this host does not reach itself.
+    fn exposed_elsewhere(&self, mesh: &Mesh, own: &Own) -> impl Iterator<Item = IpNet> {
+        let may_forward =
+            move |node| mesh.node.rights_of(node).is_some_and(|it| it.outside_sources);
+        let exposed = mesh
+            .node
+            .networks()
+            .filter(move |(node, _)| may_forward(*node))
+            .flat_map(|(_, it)| &it.exposed);
+        let is_foreign = move |lan: &IpNet| {
+            !covers(&own.networks, *lan) && check_prefix(*lan, &self.settings.ranges).is_ok()
+        };
+        exposed.copied().filter(is_foreign)
     }
 }
