@@ -3,6 +3,7 @@
 //! | module | content |
 //! |---|---|
 //! | `start` | starts a node from its configuration |
+//! | `restore` | reads the saved state for it |
 //! | `run` | the event loop, which owns all state, and the shutdown |
 //! | `components` | the components of a running node, and the execution of the engine's outputs |
 //! | `links` | QUIC control connections |
@@ -56,6 +57,7 @@ mod proof;
 mod random;
 mod reload;
 mod reset;
+mod restore;
 mod run;
 mod settings;
 mod signals;

@@ -8,7 +8,7 @@ use weft_api::problem::Problem;
 use weft_config::{Config, NodeTraffic};
 use weft_crypto::{Identity, Suite, SuitePolicy};
 use weft_dataplane::Dataplane;
-use weft_engine::{KubernetesSettings, Listening, Settings};
+use weft_engine::{KubernetesSettings, Listening, Settings, SharedSettings};
 use weft_gossip::{Level, Saved, Trust};
 use weft_host::KernelSettings;
 use weft_layout::Mac;
@@ -142,6 +142,17 @@ fn cipher(policy: SuitePolicy) -> String {
         SuitePolicy::Force(suite) => suite.to_string(),
         SuitePolicy::Auto if policy.offer().preferred.contains(AES) => format!("{AES} or {CHACHA}"),
         SuitePolicy::Auto => format!("{CHACHA} or {AES}"),
+    }
+}
+
+/// Returns the settings that this node tells its peers.
+pub(super) fn shared_settings(config: &Config, mtu: u32) -> SharedSettings {
+    SharedSettings {
+        mtu: Some(mtu),
+        dns_domain: config.served_domain().cloned(),
+        knows_uplinks: true,
+        reads_compact: true,
+        resolves_for_exits: config.served_domain().is_some(),
     }
 }
 

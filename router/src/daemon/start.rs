@@ -6,24 +6,24 @@ use std::num::NonZeroU8;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 use weft_api::diagnosis::Diagnosis;
-use weft_api::problem::Code;
+use weft_api::problem::{Code, Problem};
 use weft_config::{Config, PolicyEstablished};
 use weft_crypto::{Identity, MeshSecret, RekeyTimes, Secrets};
 use weft_dataplane::{DataEvent, Dataplane, DataplaneConfig, QueuePair, Tables};
 use weft_desired::{host::HostEvent, policy::PolicyEvent};
-use weft_engine::{
-    Engine, HostAtStart, Kind, Restored, SavedMembership, SharedSettings, read_attachments,
-};
-use weft_gossip::Trust;
+use weft_engine::{Engine, HostAtStart, Kind, Restored, SavedMembership};
+use weft_gossip::{Saved, Trust};
 use weft_host::policy::{Enforcer, Options};
 use weft_host::{Bridge, DesiredHost, Reconciler, TestPort};
 use weft_kubernetes::Kubernetes;
 use weft_layout::{CHECK_PORT, Mac, TAP_NAME};
 use weft_netio::opener::Opener;
 use weft_netio::tap::{Tap, TapError};
+use weft_netio::udp::PortGroup;
 
 use super::api::{self, CommandSender};
 use super::clock::Clock;
@@ -41,9 +41,12 @@ use super::predecessor::retry_briefly;
 use super::preflight;
 use super::proof::Proof;
 use super::random::random;
+use super::restore::restore;
 use super::run::{Inputs, Running};
-use super::settings::{gossip_config, keep_used_level, kernel_settings, limit_warning, settings};
-use super::store::{Recovered, Store, Writer, format0, read_inheritance, saved_trust};
+use super::settings::{
+    gossip_config, keep_used_level, kernel_settings, limit_warning, settings, shared_settings,
+};
+use super::store::{Store, Writer, format0, saved_trust};
 use super::takeover::open_store;
 use super::traces::Traces;
 use super::traffic::History;
@@ -82,22 +85,8 @@ async fn start_parts(
     if !Store::has_identity(&config.data_dir) {
         pod::choose_ranges(&mut config, || None).await?;
     }
-    let store = open_store(&config, secrets.as_ref()).await?;
-    preflight::require(&config, secrets.as_ref(), preflight::Holder::Caller).await?;
-
-    let workers = config.workers.unwrap_or_else(default_workers);
-    let identity = Arc::new(store.identity()?);
-    let port = preflight::bind_udp(config.port, workers).await?;
-    let listener = preflight::bind_streams(config.tcp_listen).await?;
-    let trust = trust(&config, secrets.as_ref(), &store, &identity).await?;
-    let names =
-        trust.certificates.iter().map(|certificate| &certificate.permit().terms().rights.nickname);
-    if let Some(name) = names.into_iter().find_map(|name| name.parse().ok()) {
-        config.nickname = name;
-    }
-    let permits = Arc::new(Permits::load(config.data_dir.clone(), identity.clone())?);
-    let status = preflight::bind_status(config.status_addr).await?;
-    let mut socket = ControlSocket::bind(&config.socket)?;
+    let Held { store, workers, identity, port, listener, trust, permits, status, mut socket } =
+        acquire(&mut config, secrets.as_ref()).await?;
 
     let secret = secrets.iter().flat_map(Secrets::iter).last();
     format0::migrate(&store, secret.map(MeshSecret::authority).as_ref())?;
@@ -110,9 +99,7 @@ async fn start_parts(
     let kubernetes = start_kubernetes(&config, &identity, kubernetes_events)?;
     let Start { boot_id, moved, is_new_boot } = begin_start(&store, last_start(&store));
     let mut restored = Restored { moved, ..restore(&store, &mut recovered, config.kubernetes)? };
-    let mut warnings: Vec<_> = Code::Setting.each(std::mem::take(&mut config.warnings)).collect();
-    warnings.extend(Code::Setting.each(keep_used_level(&mut config, restored.gossip.as_ref())));
-    warnings.extend(Code::Setting.each(limit_warning(&config)));
+    let mut warnings = setting_warnings(&mut config, restored.gossip.as_ref());
     warnings.extend(Code::OldKernel.each(kernel_warning()));
     warnings.extend(Code::CopiedData.each(copy_warning));
     warnings.extend(Code::DamagedData.each(recovered.notes));
@@ -122,14 +109,7 @@ async fn start_parts(
     let bridge = bridge.reflecting(config.kubernetes);
     *new_bridge = bridge.is_new().then(|| bridge.clone());
     if let Some(is_new_boot) = is_new_boot {
-        let interfaces = weft_host::interfaces(&netlink).await?.into_iter().collect();
-        restored.host = Some(HostAtStart {
-            is_new_boot,
-            is_new_bridge: bridge.is_new(),
-            has_policies: weft_host::policy::has_policies(),
-            has_translations: weft_host::policy::has_translations(),
-            interfaces,
-        });
+        restored.host = Some(host_at_start(&netlink, &bridge, is_new_boot).await?);
     }
     // The following steps change the host.
     let (host_events, host_in) = mpsc::channel(EVENTS);
@@ -166,13 +146,7 @@ async fn start_parts(
         trust: ArcSwap::from_pointee(trust),
         levels: ArcSwap::from_pointee(engine.gossip().levels()),
         offer: config.cipher.offer(),
-        settings: SharedSettings {
-            mtu: Some(mtu),
-            dns_domain: config.served_domain().cloned(),
-            knows_uplinks: true,
-            reads_compact: true,
-            resolves_for_exits: config.served_domain().is_some(),
-        },
+        settings: shared_settings(&config, mtu),
         rekey: RekeyTimes::with_max_age(config.rekey_interval),
     };
 
@@ -194,26 +168,14 @@ async fn start_parts(
         flows.recorder().ok(),
     ));
     // The node works without the socket of Docker's drivers.
-    let docker = (!config.kubernetes)
-        .then(|| socket.serve_docker(docker_backlog.clone(), docker_host.clone()))
-        .transpose()
-        .unwrap_or_else(|error| {
-            warn!(%error, "Docker cannot use this node");
-            None
-        });
+    let serve_docker = || socket.serve_docker(docker_backlog.clone(), docker_host.clone());
+    let docker = (!config.kubernetes).then(serve_docker).and_then(|served| {
+        served.inspect_err(|error| warn!(%error, "Docker cannot use this node")).ok()
+    });
     api::reload_on_hangup(commands.clone()).map_err(LaunchError::Signal)?;
     api::serve_status(status, commands);
     weft_client::last_error::clear(&config.socket);
-    info!(
-        name = %identity.name(),
-        nickname = &*config.nickname,
-        port = port.local.port(),
-        offload = %dataplane.offload(),
-        scheduling = %dataplane.scheduling(),
-        workers = dataplane.queue_pairs(),
-        data_dir = %config.data_dir.display(),
-        "weft is up"
-    );
+    log_start(&config, &identity, port.local.port(), &dataplane);
     let inputs = Inputs {
         links: links_in,
         saved: saved_in,
@@ -256,6 +218,79 @@ async fn start_parts(
         reload: None,
     };
     Ok(Running { parts, inputs, socket, docker, proof })
+}
+
+/// What a node holds before it reads its state.
+struct Held {
+    store: Store,
+    /// The number of the data plane's workers, each of which has a socket in `port`.
+    workers: NonZeroU8,
+    identity: Arc<Identity>,
+    port: PortGroup,
+    listener: Option<weft_stream::Listener>,
+    trust: Trust,
+    permits: Arc<Permits>,
+    status: TcpListener,
+    socket: ControlSocket,
+}
+
+/// Opens the data directory, binds the ports and the control socket, and joins the mesh if the node is not yet a member.
+/// A nickname in its certificates replaces that in `config`.
+async fn acquire(config: &mut Config, secrets: Option<&Secrets>) -> Result<Held, LaunchError> {
+    let store = open_store(config, secrets).await?;
+    preflight::require(config, secrets, preflight::Holder::Caller).await?;
+
+    let workers = config.workers.unwrap_or_else(default_workers);
+    let identity = Arc::new(store.identity()?);
+    let port = preflight::bind_udp(config.port, workers).await?;
+    let listener = preflight::bind_streams(config.tcp_listen).await?;
+    let trust = trust(config, secrets, &store, &identity).await?;
+    let names =
+        trust.certificates.iter().map(|certificate| &certificate.permit().terms().rights.nickname);
+    if let Some(name) = names.into_iter().find_map(|name| name.parse().ok()) {
+        config.nickname = name;
+    }
+    let permits = Arc::new(Permits::load(config.data_dir.clone(), identity.clone())?);
+    let status = preflight::bind_status(config.status_addr).await?;
+    let socket = ControlSocket::bind(&config.socket)?;
+    Ok(Held { store, workers, identity, port, listener, trust, permits, status, socket })
+}
+
+/// Takes the warnings out of `config`, and adds those that follow from the saved state and from the limits.
+fn setting_warnings(config: &mut Config, saved: Option<&Saved>) -> Vec<Problem> {
+    let mut warnings: Vec<_> = Code::Setting.each(std::mem::take(&mut config.warnings)).collect();
+    warnings.extend(Code::Setting.each(keep_used_level(config, saved)));
+    warnings.extend(Code::Setting.each(limit_warning(config)));
+    warnings
+}
+
+/// Returns what the last daemon has left on the host.
+async fn host_at_start(
+    netlink: &rtnetlink::Handle,
+    bridge: &Bridge,
+    is_new_boot: bool,
+) -> Result<HostAtStart, LaunchError> {
+    let interfaces = weft_host::interfaces(netlink).await?.into_iter().collect();
+    Ok(HostAtStart {
+        is_new_boot,
+        is_new_bridge: bridge.is_new(),
+        has_policies: weft_host::policy::has_policies(),
+        has_translations: weft_host::policy::has_translations(),
+        interfaces,
+    })
+}
+
+fn log_start(config: &Config, identity: &Identity, port: u16, dataplane: &Dataplane) {
+    info!(
+        name = %identity.name(),
+        nickname = &*config.nickname,
+        port,
+        offload = %dataplane.offload(),
+        scheduling = %dataplane.scheduling(),
+        workers = dataplane.queue_pairs(),
+        data_dir = %config.data_dir.display(),
+        "weft is up"
+    );
 }
 
 /// Creates the bridge and the TAPs, and starts the parts that maintain the host's rules and interfaces. Returns the
@@ -379,50 +414,6 @@ async fn trust(
     let trust = Trust::new([token.authority].into(), vec![certificate]);
     store.save_json(Kind::Membership, &SavedMembership::from(&trust))?;
     Ok(trust)
-}
-
-/// Takes the state out of `recovered`, and reads the other files. Adds a note to `recovered` for each damaged file.
-fn restore(
-    store: &Store,
-    recovered: &mut Recovered,
-    api_mode: bool,
-) -> Result<Restored, LaunchError> {
-    let notes = &mut recovered.notes;
-    let targets =
-        store.load_cache(Kind::Targets, "the peers of `weft connect` are forgotten", notes)?;
-    let peers =
-        store.load_cache(Kind::Peers, "this node learns the addresses of others again", notes)?;
-    let consequence = "containers that start again may get other addresses";
-    let kept = store.load_cache(Kind::Addresses, consequence, notes)?;
-    let consequence = "the networks of `weft route add` are forgotten";
-    let networks = store.load_cache(Kind::Networks, consequence, notes)?;
-    let claims =
-        store.load_cache(Kind::Claims, "this node tests the addresses of members again", notes)?;
-    let consequence = "this node waits for the Kubernetes API";
-    let mut load =
-        |kind| if api_mode { store.load_cache(kind, consequence, notes) } else { Ok(None) };
-    let (whole, changes) = (load(Kind::Kubernetes)?, load(Kind::KubernetesChanges)?);
-    let kubernetes = whole.map(|whole: weft_engine::SavedKubernetes| whole.with_changes(changes));
-    for note in &recovered.notes {
-        warn!("{note}");
-    }
-    let attachments = recovered.saved.remove(&Kind::Attachments).unwrap_or_default();
-    Ok(Restored {
-        gossip: recovered.saved.remove(&Kind::Gossip),
-        attachments: read_attachments(&attachments)
-            .map_err(|_| store.invalid_json(Kind::Attachments))?,
-        journal_bytes: recovered.bytes,
-        kept: kept.unwrap_or_default(),
-        targets,
-        networks: networks.unwrap_or_default(),
-        peers: peers.unwrap_or_default(),
-        claims: claims.unwrap_or_default(),
-        peer_records: recovered.saved.remove(&Kind::PeerRecords).unwrap_or_default(),
-        kubernetes,
-        inheritance: read_inheritance(store.dir())?.filter(|_| !api_mode),
-        moved: None,
-        host: None,
-    })
 }
 
 async fn overlay_mtu(netlink: &rtnetlink::Handle, config: &Config) -> Result<u32, LaunchError> {
