@@ -7,12 +7,11 @@ use std::time::Duration;
 use ipnet::IpNet;
 use weft_api::networks::HealthTarget;
 
-/// The interval between two readings of [`Flows`], and the times for which a request and a reply count there. A request counts
-/// until TCP has repeated it.
+/// The interval between two readings of [`Flows`].
 pub const READING_INTERVAL: Duration = Duration::from_millis(500);
-/// See [`READING_INTERVAL`].
+/// The time for which a request counts in [`Flows`]. It lasts until TCP has repeated an unanswered one.
 pub const REQUEST_TIME: Duration = Duration::from_secs(3);
-/// See [`READING_INTERVAL`].
+/// The time for which a reply counts in [`Flows`].
 pub const REPLY_TIME: Duration = Duration::from_secs(1);
 
 /// The time for which a [`Check`] waits for answers.
@@ -23,7 +22,8 @@ pub fn internet(family: IpAddr) -> IpNet {
     IpNet::new(family, 0).unwrap_or_default().trunc()
 }
 
-/// Returns an address whose route stands for that to the Internet. It is one for documentation (RFC 5737, RFC 3849).
+/// Returns an address with which to look up the host's route to the Internet. It is reserved for documentation (RFC 5737,
+/// RFC 3849), so no real network has a route of its own to it.
 pub const fn far_address(is_ipv6: bool) -> IpAddr {
     match is_ipv6 {
         false => IpAddr::V4(Ipv4Addr::new(203, 0, 113, 254)),

@@ -15,9 +15,10 @@ pub(super) const PAUSE: Duration = Duration::from_micros(150);
 /// The least time that a measurement covers.
 const PERIOD: Duration = Duration::from_millis(4);
 
-/// A sleep counts with at most the first of these times, because a sender on a busy host runs in bursts. After one of the second
-/// length, the load is light.
+/// The most that one sleep adds to a measurement. A sender on a busy host runs in bursts, and the gaps are no sign of a light load.
 const GAP: Duration = Duration::from_micros(500);
+
+/// The length of a sleep after which the load is light.
 const IDLE: Duration = Duration::from_millis(100);
 
 /// A worker is busy from this share of its time, in per cent.
@@ -45,7 +46,7 @@ pub(super) enum Load {
     Light,
     /// Small packets queue up, or belong to many flows.
     Packets,
-    /// Long packets do.
+    /// Long packets queue up, or belong to many flows.
     Bytes,
 }
 

@@ -57,7 +57,7 @@ impl Pods {
         Ok(())
     }
 
-    /// Returns the other addresses of each container with published ports, each with the one that the ports lead to.
+    /// Returns pairs of addresses of one container: that of another interface, and that of the interface with published ports.
     pub(super) fn siblings(&self) -> Vec<[IpAddr; 2]> {
         let mut pairs = Vec::new();
         for pod in self.connected().filter(|pod| !pod.published.is_empty()) {

@@ -7,9 +7,10 @@ use weft_gossip::Time;
 /// The number of recent probes from which the loss is calculated.
 const WINDOW: u32 = 32;
 
-/// The least number of replies in each of the two periods from which the shortest round-trip time is taken, and their least
-/// duration. An upload fills a queue for minutes.
+/// The least number of replies in a period. The shortest round-trip time is that of the current period and the one before.
 const PERIOD: u32 = 16;
+
+/// The least duration of a period. An upload fills a queue for minutes, and that delay must not count as the path's own.
 const PERIOD_TIME: Duration = Duration::from_secs(300);
 
 /// The time to wait for a reply before any has arrived.
@@ -64,12 +65,12 @@ impl Quality {
         self.known
     }
 
-    /// Returns the number of those since the last loss.
+    /// Returns the number of probes that were answered since the last loss.
     pub(super) fn streak(&self) -> u32 {
         self.losses.trailing_zeros()
     }
 
-    /// Returns the number of those without a reply.
+    /// Returns the number of recent probes without a reply.
     pub(super) fn lost(&self) -> u32 {
         self.losses.count_ones()
     }
