@@ -79,7 +79,7 @@ impl Listener {
         let (mut slots, handlers) = (Slots::new(&STREAMS), Arc::new((is_pass, on_stream)));
         loop {
             let (socket, remote) = weft_server_limits::accept(|| self.socket.accept()).await;
-            let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
+            let remote = weft_netio::udp::canonical(remote);
             let slot = slots.take().await;
             let (acceptor, handlers, activity) =
                 (self.acceptor.clone(), handlers.clone(), slot.activity());

@@ -18,6 +18,7 @@ use weft_client::Client;
 use weft_crypto::{PeerName, Rights};
 
 use super::Failure;
+use crate::render::SHORT_NAME;
 pub(super) use lock::lock;
 pub(super) use log::log;
 use operator::why_unsupported;
@@ -26,9 +27,6 @@ pub(super) use remove::remove;
 pub(super) use revoke::revoke;
 pub(super) use rights::member;
 pub(super) use tokens::token;
-
-/// The length of a short name.
-const SHORT_NAME: usize = 10;
 
 /// Signs orders about the address ring and publishes them.
 pub(super) async fn order(

@@ -40,8 +40,8 @@ pub(super) use tables::{connections, ipam, peers, policies, targets};
 pub(super) use trace::{Note, Step, Trace, Verdict, trace};
 pub(super) use weft_input::for_terminal as clean;
 
-/// The number of digits of a full name that are shown.
-const SHORT_NAME: usize = 10;
+/// The number of digits of a full name that are shown, and that commands accept in its place.
+pub(super) const SHORT_NAME: usize = 10;
 
 /// Returns a node's name for people: `a1b2c3d4e5(h1)`, or `a1b2c3d4e5` if the nickname is unknown.
 pub(super) fn name(peer: &str, nickname: &str) -> String {

@@ -3,19 +3,19 @@
 use std::io;
 
 use super::{COMMENT, Chain, Place, Rule, Verdict, reached_from};
+use crate::netfilter::expressions::{DROP, EQUAL, VERDICT_REGISTER};
 use crate::netfilter::netlink::{DUMP, Netfilter, Request, array, find, number, text};
 use crate::netfilter::objects::{
-    CHAIN_NAME, GET_CHAIN, GET_RULE, RULE_CHAIN, TABLE, expressions, list,
+    CHAIN_HOOK, CHAIN_NAME, CHAIN_TYPE, GET_CHAIN, GET_RULE, RULE_CHAIN, TABLE, expressions, list,
 };
+use crate::netfilter::transaction::{VERDICT_CHAIN, VERDICT_CODE};
 
 /// The families with forwarded packets: name, number in the kernel, and whether they include IPv4 and IPv6.
 const FAMILIES: [(&str, u8, bool, bool); 3] =
     [("ip", 2, true, false), ("ip6", 10, false, true), ("inet", 1, true, true)];
 
 /// Attributes and values of `linux/netfilter/nf_tables.h`.
-const CHAIN_HOOK: u16 = 4;
 const CHAIN_POLICY: u16 = 5;
-const CHAIN_TYPE: u16 = 7;
 const HOOK_NUMBER: u16 = 1;
 pub(super) const PREROUTING: u32 = 0;
 pub(super) const INPUT: u32 = 1;
@@ -29,15 +29,10 @@ const KEY_FROM: u32 = 6;
 const KEY_TO: u32 = 7;
 const COMPARISON: u16 = 2;
 const COMPARED: u16 = 3;
-const EQUAL: u32 = 0;
 const IMMEDIATE: u16 = 2;
 const VALUE: u16 = 1;
 const VERDICT: u16 = 2;
-const VERDICT_CODE: u16 = 1;
-const VERDICT_CHAIN: u16 = 2;
 const LOOKUP_RESULT: u16 = 3;
-const VERDICT_REGISTER: u32 = 0;
-const DROP: u32 = 0;
 const ACCEPT: u32 = 1;
 
 /// Returns the base chains of other software for forwarded packets.

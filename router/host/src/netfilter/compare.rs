@@ -7,11 +7,10 @@ use weft_policy::nft::{Action, Ruleset, Table, TableId};
 
 use super::content::{self, Fingerprint};
 use super::netlink::{ACK, Netfilter, Request, array, name, number};
-use super::objects::{self, GENERATION, GET_TABLE, TABLE, expressions};
+use super::objects::{self, GENERATION, GET_TABLE, TABLE, TABLE_FLAGS, expressions};
 
 /// Messages and attributes of `linux/netfilter/nf_tables.h`.
 const GET_GENERATION: u8 = 16;
-const TABLE_FLAGS: u16 = 2;
 /// The flag of a disabled table (`NFT_TABLE_F_DORMANT`).
 const DORMANT: u32 = 1;
 const COUNTER_PACKETS: u16 = 2;

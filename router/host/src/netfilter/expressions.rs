@@ -4,13 +4,13 @@ use super::netlink::{attribute, name, nested};
 
 /// The register through which all values pass, and that for verdicts.
 const REGISTER: u32 = 1;
-const VERDICT_REGISTER: u32 = 0;
+pub(crate) const VERDICT_REGISTER: u32 = 0;
 
-const EQUAL: u32 = 0;
+pub(crate) const EQUAL: u32 = 0;
 const UNEQUAL: u32 = 1;
 const INTERNET_CHECKSUM: u32 = 1;
 const GO_TO: i32 = -4;
-const DROP: u32 = 0;
+pub(crate) const DROP: u32 = 0;
 const ADD: u32 = 0;
 
 /// A place in a packet, in bytes from the start of a header.

@@ -11,7 +11,10 @@ pub(crate) const GET_CHAIN: u8 = 4;
 pub(crate) const GET_RULE: u8 = 7;
 /// The attribute with the name of the table, in every message about a table or its content.
 pub(crate) const TABLE: u16 = 1;
+pub(crate) const TABLE_FLAGS: u16 = 2;
 pub(crate) const CHAIN_NAME: u16 = 3;
+pub(crate) const CHAIN_HOOK: u16 = 4;
+pub(crate) const CHAIN_TYPE: u16 = 7;
 pub(crate) const RULE_CHAIN: u16 = 2;
 pub(crate) const RULE_EXPRESSIONS: u16 = 4;
 const EXPRESSION_NAME: u16 = 1;

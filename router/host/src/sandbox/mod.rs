@@ -24,7 +24,9 @@ use weft_wiring::messages::address_of;
 
 use crate::netfilter::expressions::{Field, has, lacks, number, untrack, write};
 use crate::netfilter::netlink::{CREATE, Request, first_error, name};
-use crate::netfilter::objects::{CHAIN_NAME, RULE_CHAIN, RULE_EXPRESSIONS, TABLE};
+use crate::netfilter::objects::{
+    CHAIN_HOOK, CHAIN_NAME, CHAIN_TYPE, RULE_CHAIN, RULE_EXPRESSIONS, TABLE, TABLE_FLAGS,
+};
 use crate::netfilter::transaction::framed;
 
 /// The address of Docker's resolver in each container.
@@ -45,10 +47,7 @@ const DELETE_TABLE: u8 = 2;
 const NEW_CHAIN: u8 = 3;
 const NEW_RULE: u8 = 6;
 const APPEND: u16 = 0x800;
-const TABLE_FLAGS: u16 = 2;
 const OWNER: u32 = 2;
-const CHAIN_HOOK: u16 = 4;
-const CHAIN_TYPE: u16 = 7;
 
 /// The fields of IPv4, and those of UDP and TCP.
 const PROTOCOL: Field = Field::Network(9);

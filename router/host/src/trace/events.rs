@@ -9,7 +9,7 @@ use super::place::lacks_route;
 use super::probe::Probe;
 use super::table::{HELD, PREFIX, RELEASED};
 use crate::netfilter::netlink::{array, find, number, text};
-use crate::netfilter::transaction::nft;
+use crate::netfilter::transaction::{VERDICT_CODE, nft};
 
 /// The multicast group of the events, and their attributes (`linux/netfilter/nf_tables.h`).
 pub(super) const GROUP: u32 = 9;
@@ -25,7 +25,6 @@ const INPUT: u16 = 10;
 const OUTPUT: u16 = 12;
 const MARK: u16 = 14;
 const POLICY: u16 = 16;
-const VERDICT_CODE: u16 = 1;
 /// The verdicts of netfilter, in the lowest byte of a code. Those within nftables are negative.
 const DROP: u32 = 0;
 const STOLEN: u32 = 2;
