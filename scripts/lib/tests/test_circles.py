@@ -1,4 +1,3 @@
-#!/usr/bin/env -S python3 -B
 """Tests circles.py with small crates."""
 
 import unittest
