@@ -100,8 +100,10 @@ pub struct CarriedAddresses {
 /// The reason why two rings cannot be merged. Nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MergeError {
-    /// Only operators can sign for the authority of the mesh.
-    #[error("the mesh is locked: set --secret-file to the file with its secret")]
+    /// This node cannot sign for the authority of the mesh.
+    #[error(
+        "the mesh is locked, or this node joined by token: set --secret-file to the file with the secret"
+    )]
     Locked,
     /// This node is in no ring.
     #[error("this node is not part of a ring yet: wait until it has joined one")]
@@ -126,8 +128,10 @@ pub enum MergeError {
 /// The reason why a node cannot be removed. Nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RemoveError {
-    /// Only operators can sign for the authority of the mesh.
-    #[error("the mesh is locked: set --secret-file to the file with its secret")]
+    /// This node cannot sign for the authority of the mesh.
+    #[error(
+        "the mesh is locked, or this node joined by token: set --secret-file to the file with the secret"
+    )]
     NotAllowed,
     /// A node cannot remove itself.
     #[error("a node cannot remove itself: run the command on another node")]
