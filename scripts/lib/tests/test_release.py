@@ -93,7 +93,7 @@ def setUpModule():
     FRESH.write("../.gitconfig", "[user]\nname = Tester\nemail = tester@example.org\nuseConfigOnly = true\n")
     for name in ("docs/dev/bench/mesh.md", "docs/dev/bench/tcp.md"):
         FRESH.write(name, f"weft-{OLD}\n")
-    FRESH.write("docs/history.md", f"Nodes of {OLD} speak CNI version {OLD}.\n")
+    FRESH.write("docs/concepts.md", f"Nodes of {OLD} speak CNI version {OLD}.\n")
     FRESH.git("init", "--quiet", "--initial-branch=main", "--template=")
     FRESH.commit("CHANGELOG.md", f"# Changelog\n\n## Unreleased\n\n## {OLD} (2020-01-01)\n")
     FRESH.commit(f"router/tests/releases/{OLD}/commit", FRESH.git("rev-parse", "HEAD"))
@@ -121,7 +121,7 @@ class Steps(unittest.TestCase):
             text = WAITING.read(name)
             commands = "".join(re.findall(r"(?s)```sh\n.*?```", text)) if name.endswith(".md") else text
             self.assertNotIn(OLD, re.sub(r"#.*", "", commands), name)
-        self.assertEqual(WAITING.read("docs/history.md"), FRESH.read("docs/history.md"))
+        self.assertEqual(WAITING.read("docs/concepts.md"), FRESH.read("docs/concepts.md"))
 
     def test_second_run_tags_packs_and_records(self):
         checkout = Checkout(WAITING)
@@ -141,7 +141,7 @@ class Steps(unittest.TestCase):
         checkout = Checkout(WAITING)
         start = checkout.git("rev-parse", "HEAD")
         for names, steps in (
-            ("CHANGELOG.md docs/dev/notes.md .github/workflows/test.yml scripts/release", set()),
+            ("CHANGELOG.md docs/dev/testing.md .github/workflows/test.yml scripts/release", set()),
             ("docs/install.md", {"test"}),
             ("docs/kubernetes.md", {"test", "kubernetes"}),
             ("docs/reference/weft.toml", everything),
@@ -161,7 +161,7 @@ class Steps(unittest.TestCase):
     def test_failed_step_keeps_its_output_aside_and_is_the_first_to_run_again(self):
         checkout = Checkout(WAITING)
         checkout.commit("scripts/lib/bench/tcp.py")
-        failed = checkout.release(NEW, AT="bench tcp --update-docs", THEN="echo too slow >docs/dev/bench/tcp.svg; exit 1")
+        failed = checkout.release(NEW, AT="bench tcp --update-docs", THEN="echo too slow >docs/dev/bench/dataplane.svg; exit 1")
         self.assertEqual((failed.returncode, failed.steps), (1, ["bench-mesh", "bench-tcp"]))
         self.assertIn("the step bench-tcp has not passed", failed.stderr)
         self.assertIn("+too slow", Path(re.search(r"\S+\.patch", failed.stderr)[0]).read_text())
