@@ -220,7 +220,7 @@ async fn start_parts(
     Ok(Running { parts, inputs, socket, docker, proof })
 }
 
-/// What a node holds before it reads its state.
+/// The resources that a node holds before it reads its state.
 struct Held {
     store: Store,
     /// The number of the data plane's workers, each of which has a socket in `port`.

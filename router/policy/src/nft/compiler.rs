@@ -1,4 +1,4 @@
-//! What the parts of the table of policies share while it is compiled: the state, and the names of sets and chains.
+//! The state of the compiler for the table of policies, and the names of its sets and chains.
 
 use sha2::{Digest, Sha256};
 
