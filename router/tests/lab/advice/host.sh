@@ -12,10 +12,11 @@ on() { HOST=$1 nsenter "--net=/run/netns/$NETNS$1" bash -c "${*:2}"; }
 
 # await SCRIPT...: repeats a script until it succeeds.
 await() {
-    local deadline=$((SECONDS + 60)) output
+    local deadline=$((SECONDS + 60)) output pause=0.05
     until output=$(eval "$*" 2>&1); do
         ((SECONDS < deadline)) || { echo "timed out: $*: $output" >&2 && return 1; }
-        sleep 0.05
+        sleep "$pause"
+        pause=0.2
     done
 }
 

@@ -102,12 +102,12 @@ pub(crate) fn kill_all_in(namespaces: &[String]) {
 
 /// Calls `condition` until it is true. Returns whether that happened before the time was up.
 pub(crate) fn wait_until(patience: Duration, mut condition: impl FnMut() -> bool) -> bool {
-    let deadline = Instant::now() + patience;
+    let start = Instant::now();
     while !condition() {
-        if Instant::now() >= deadline {
+        if start.elapsed() >= patience {
             return false;
         }
-        std::thread::sleep(Duration::from_millis(10));
+        std::thread::sleep(crate::testing::pause_since(start));
     }
     true
 }

@@ -17,18 +17,21 @@ pub fn eventually<T>(
     patience: Duration,
     mut condition: impl FnMut() -> Result<T, String>,
 ) -> T {
-    let deadline = Instant::now() + patience;
-    let mut pause = Duration::from_millis(5);
+    let start = Instant::now();
     loop {
         match condition() {
             Ok(value) => return value,
-            Err(why) if Instant::now() >= deadline => {
+            Err(why) if start.elapsed() >= patience => {
                 panic!("timed out after {patience:?} while waiting for {what}: {why}")
             }
-            Err(_) => std::thread::sleep(pause),
+            Err(_) => std::thread::sleep(pause_since(start)),
         }
-        pause = (2 * pause).min(Duration::from_millis(100));
     }
+}
+
+/// Returns the pause before the next attempt. It grows with the wait, because most attempts start programs.
+pub(crate) fn pause_since(start: Instant) -> Duration {
+    (start.elapsed() / 2).clamp(Duration::from_millis(5), Duration::from_millis(250))
 }
 
 /// A promise that Weft must not break even once. A test that finds it broken is never run a second time.
