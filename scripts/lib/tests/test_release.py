@@ -134,6 +134,13 @@ class Steps(unittest.TestCase):
         self.assertEqual(checkout.git("status", "--porcelain"), "")
         self.assertIn("not newer", checkout.release(NEW).stderr)
 
+    def test_another_clone_continues(self):
+        clone = Checkout(WAITING)
+        shutil.rmtree(clone.path)
+        subprocess.run(["git", "clone", "--quiet", WAITING.path, clone.path], env=clone.environment, check=True)
+        result = clone.release(NEW)
+        self.assertEqual((result.returncode, result.steps), (0, ["date", "lint", "tag", "package", "record"]), result.stderr)
+
     def test_change_outdates_just_the_steps_that_read_the_file(self):
         benchmarks = {"bench-mesh", "bench-tcp"}
         tests = {"version", "advisories", "fixtures", "test", "unretried", "seeds", "long"}
