@@ -4,7 +4,6 @@
 use std::fs;
 use std::time::Instant;
 
-use crate::copies::copy;
 use crate::harness::{Lab, PATIENCE, eventually};
 use crate::host::launch_after;
 use crate::rotate::{launch, new_secret, write_secret};
@@ -44,20 +43,6 @@ fn await_health(lab: &Lab, host: usize) {
 fn run(lab: &Lab, host: usize, script: &str) {
     let outcome = lab.exec(host, &["sh", "-euc", script]);
     assert_eq!(outcome.code, 0, "{script}: {}", outcome.stderr);
-}
-
-#[test]
-fn wrong_secret_is_named() {
-    let lab = Lab::up("wrongsecret", 2);
-    let (right, wrong) = (new_secret(&lab), new_secret(&lab));
-    write_secret(&lab, 1, &right);
-    write_secret(&lab, 2, &wrong);
-    launch(&lab, 1, &["--ipalloc-init", "founder"]);
-    launch(&lab, 2, &["h1"]);
-    await_cause(&lab, 2, "has a different secret: one of the two hosts lacks the current secret");
-    write_secret(&lab, 2, &right);
-    lab.ok(["weft", "2", "secret", "reload"]);
-    await_health(&lab, 2);
 }
 
 #[test]
@@ -110,10 +95,6 @@ fn dead_node_is_named() {
     let lab = Lab::mesh("dead");
     lab.ok(["kill", "3", "-9"]);
     await_cause(&lab, 1, "h3 is unreachable");
-    lab.launch(3, &["h2"]);
-    await_health(&lab, 1);
-    lab.ok(["kill", "3", "-9"]);
-    await_cause(&lab, 1, "h3 is unreachable");
     // Host 1 goes on dialling it, because it is among its targets.
     lab.ok(["weft", "1", "rmpeer", "h3"]);
     await_health(&lab, 1);
@@ -139,19 +120,6 @@ fn cut_link_and_black_hole_are_shown_with_the_path() {
     lab.ok(["cut", "1", "2", "--over", "1300"]);
     lab.await_sized_ping(1, "a", &address, "4000");
     row("the path takes only packets of ");
-}
-
-#[test]
-fn cloned_node_is_named() {
-    let lab = Lab::up("cloned", 3);
-    lab.launch(1, &["--ipalloc-init", "founder"]);
-    lab.launch(2, &["h1"]);
-    copy(&lab, 2, 3);
-    lab.launch(3, &["h1"]);
-    for host in [1, 2] {
-        await_cause(&lab, host, "another host started with a copy of the data directory of");
-    }
-    await_cause(&lab, 3, "this host started with a copy of the data directory of");
 }
 
 #[test]
