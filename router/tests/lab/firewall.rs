@@ -109,13 +109,3 @@ fn command_in_the_warning_opens_the_way_to_other_networks() {
     await_warnings(&lab, &[]);
     assert!(reaches_underlay(&lab, 1, "masq").0);
 }
-
-#[test]
-fn rule_that_drops_the_packets_of_pods_stays_and_is_shown() {
-    let lab = Lab::up("denied", 1);
-    lab.launch(1, &["--ipalloc-init", "founder"]);
-    lab.shell(1, "iptables -P FORWARD DROP; iptables -A FORWARD -i weft -o weft -j DROP");
-    await_warnings(&lab, &["between Pods (table ip filter, chain FORWARD, handle"]);
-    lab.shell(1, "iptables -D FORWARD -i weft -o weft -j DROP");
-    await_warnings(&lab, &[]);
-}

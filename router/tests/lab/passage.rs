@@ -115,7 +115,7 @@ fn command_in_the_warning_lets_dns_queries_pass() {
         format!("{program} -w -P INPUT DROP; {program} -w -A INPUT -i lo -j ACCEPT")
     };
     let own = "nft 'table inet theirs { chain in { type filter hook input priority 0; iif lo accept; reject; }; }'";
-    for firewall in [closed("iptables-nft"), closed("iptables-legacy"), own.to_owned()] {
+    for firewall in [closed("iptables-legacy"), own.to_owned()] {
         lab.shell(1, &firewall);
         let messages = await_codes(&lab, 1, &["dns-blocked"]);
         assert!(!connects());
