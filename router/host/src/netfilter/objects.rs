@@ -2,9 +2,10 @@
 
 use std::io;
 
+use ipnet::IpNet;
 use weft_policy::nft::TableId;
 
-use super::netlink::{DUMP, Netfilter, Request, attributes, find, name, text};
+use super::netlink::{DUMP, Netfilter, Request, attributes, find, ip_from, name, number, text};
 
 pub(crate) const GET_TABLE: u8 = 1;
 pub(crate) const GET_CHAIN: u8 = 4;
@@ -89,4 +90,26 @@ pub(crate) fn expressions(rule: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
         let part = |attribute| find(expression, attribute).unwrap_or_default();
         (part(EXPRESSION_NAME), part(EXPRESSION_DATA))
     })
+}
+
+/// Returns the prefix that a rule of NAT matches last. `nft` compares whole bytes of an address, or else masks it first.
+pub(crate) fn translated_prefix(rule: &[u8]) -> Option<IpNet> {
+    const NAT_FAMILY: u16 = 2;
+    const NFPROTO_IPV4: u32 = 2;
+    const COMPARED: u16 = 3;
+    const MASK: u16 = 4;
+    /// The attribute of a constant that has its bytes.
+    const VALUE: u16 = 1;
+    let all: Vec<_> = expressions(rule).collect();
+    let nat = all.last().filter(|(name, _)| *name == b"nat\0")?.1;
+    let [(before, mask), (_, compared)] =
+        *all.array_windows().rfind(|[_, (name, _)]| *name == b"cmp\0")?;
+    let mut bytes = find(find(compared, COMPARED)?, VALUE)?.to_vec();
+    let length: u32 = match before {
+        b"bitwise\0" => find(find(mask, MASK)?, VALUE)?.iter().map(|byte| byte.count_ones()).sum(),
+        _ => u32::try_from(bytes.len() * 8).ok()?,
+    };
+    let is_ipv4 = number(nat, NAT_FAMILY)? == NFPROTO_IPV4;
+    bytes.resize(if is_ipv4 { 4 } else { 16 }, 0);
+    IpNet::new(ip_from(&bytes)?, length.try_into().ok()?).ok()
 }

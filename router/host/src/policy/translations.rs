@@ -8,7 +8,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use tracing::warn;
 use weft_api::publish::{PortProtocol, PublishedPort};
 use weft_desired::host::HostState;
 use weft_desired::networks::{Departure, NetworkState};
@@ -21,9 +20,8 @@ use weft_policy::nft::{Payload, TableId};
 use crate::netfilter::conntrack::{Ending, Flow};
 use crate::netfilter::content::entries;
 use crate::netfilter::netlink::{Netfilter, ip_from};
-use crate::netfilter::objects::chains;
-use crate::netfilter::transaction::nft;
-use crate::tables::{ALIASES, aliases_in, port_maps, protocol};
+use crate::netfilter::objects::{rules_of, translated_prefix};
+use crate::tables::{ALIASES, port_maps, protocol};
 
 /// The translations that were in force since the last check. A flow with any other translation may have got it from other
 /// software.
@@ -44,7 +42,10 @@ impl Former {
     pub(super) fn add_found(&mut self, netlink: &mut Netfilter, table: &TableId) {
         // Up to release 0.4.0, the aliases were in the table for networks.
         if [NAT, NETWORKS].contains(table) {
-            self.add_found_aliases(netlink, table);
+            // This fails if the table is missing.
+            let _ = rules_of(netlink, table, ALIASES, |rule| {
+                self.aliases.extend(translated_prefix(rule))
+            });
         }
         if *table == NAT {
             self.add_found_ports(netlink);
@@ -61,19 +62,6 @@ impl Former {
                 Some((PublishedPort { host_ip, host_port, port, protocol }, pod?))
             });
             self.host.published.get_or_insert_default().extend(ports);
-        }
-    }
-
-    fn add_found_aliases(&mut self, netlink: &mut Netfilter, table: &TableId) {
-        let mut has_aliases = false;
-        // This fails if the table is missing.
-        let _ = chains(netlink, table, |chain, _| has_aliases |= chain == ALIASES);
-        if !has_aliases {
-            return;
-        }
-        match nft(&["-f", "-"], &format!("list chain {table} {ALIASES}\n")) {
-            Ok(listing) => self.aliases.extend(aliases_in(&String::from_utf8_lossy(&listing))),
-            Err(error) => warn!(%error, "cannot read the aliases in table {table}"),
         }
     }
 }

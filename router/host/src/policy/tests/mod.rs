@@ -3,23 +3,24 @@
 mod ports;
 mod transaction;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, UdpSocket};
 use std::sync::Arc;
 
 use weft_desired::host::HostState;
 use weft_desired::networks::NetworkState;
 use weft_desired::policy::PolicyState;
+use weft_layout::rules::NAT;
 use weft_netio::netns::Netns;
 use weft_policy::nft::{Gateway, Port, Ruleset};
 use weft_policy::{Cluster, parse};
 
 use super::Options;
 use super::kernel::{Damage, Kernel};
-use crate::netfilter::compare;
 use crate::netfilter::conntrack::{Conntrack, Flow, Usage};
 use crate::netfilter::netlink::Netfilter;
 use crate::netfilter::transaction::run as nft;
+use crate::netfilter::{compare, objects};
 
 /// Runs a test in its own network namespace.
 fn alone(test: impl FnOnce() + Send) {
@@ -318,5 +319,29 @@ fn deletion_at_some_addresses_keeps_the_flows_of_others() {
         let doomed = (2..50).map(address).collect();
         assert_eq!(conntrack.delete(Some(&doomed), |_| true).unwrap(), 2);
         assert_eq!(conntrack.delete(None, |flow| flow.destination == address(100)).unwrap(), 1);
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn aliases_of_any_length_are_read_from_the_kernel() {
+    let ranges = ["10.32.0.0/12", "fd00:77::/48"].map(|range| range.parse().unwrap());
+    let routes = [
+        "192.168.0.0/16+as=10.201.0.0/16",
+        "172.16.4.0/22+as=10.202.4.0/22",
+        "172.17.0.9/32+as=10.203.0.9/32",
+        "fd01::/64+as=fd02::/64",
+        "fd10::/29+as=fd08::/29",
+    ]
+    .map(|route| route.parse().unwrap());
+    let host = Some(weft_layout::ROUTER_MAC);
+    let state = NetworkState { gateway_to: routes.into(), host, ..NetworkState::default() };
+    let [_, table] = crate::tables::networks("weft", &ranges, &state, true);
+    alone(|| {
+        nft(&table.unwrap().linked().transaction_from(None).to_string()).unwrap();
+        let mut found = BTreeSet::new();
+        let each = |rule: &[u8]| found.extend(objects::translated_prefix(rule));
+        objects::rules_of(&mut Netfilter::default(), &NAT, crate::tables::ALIASES, each).unwrap();
+        assert_eq!(found, state.gateway_to.iter().filter_map(|route| route.alias).collect());
     });
 }
