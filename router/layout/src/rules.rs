@@ -216,11 +216,11 @@ pub struct Hook {
     /// Its type, hook and priority.
     pub place: &'static str,
     /// The chains that it calls before its own rules, in this order, as far as they exist.
-    pub stages: &'static [&'static str],
+    pub parts: &'static [&'static str],
 }
 
-const fn hook(chain: &'static str, place: &'static str, stages: &'static [&'static str]) -> Hook {
-    Hook { chain, place, stages }
+const fn hook(chain: &'static str, place: &'static str, parts: &'static [&'static str]) -> Hook {
+    Hook { chain, place, parts }
 }
 
 /// The family of a table, with its number in the kernel (`linux/netfilter.h`).

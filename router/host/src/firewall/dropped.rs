@@ -49,7 +49,7 @@ pub(crate) struct Sample {
     pub(crate) is_from_outside_to_host: bool,
 }
 
-fn add_chain<R: From<String>>(table: &mut Table<R>) {
+fn add_chain(table: &mut Table) {
     let kind = "type inet_service; size 65536; flags dynamic,timeout; timeout 10s; gc-interval 1m";
     table.add_set(SAMPLE, kind, []);
     // With a limit for each port, a busy server does not hide the others.
@@ -73,11 +73,7 @@ pub(crate) fn sample_forwarded(mut table: Ruleset, bridge: &str) -> Ruleset {
 }
 
 /// Samples the other connections before any translation, in chains that only see first packets.
-pub(crate) fn sample_routed(
-    mut table: Table<String>,
-    bridge: &str,
-    host: &HostState,
-) -> Table<String> {
+pub(crate) fn sample_routed(mut table: Table, bridge: &str, host: &HostState) -> Table {
     add_chain(&mut table);
     // If the kubelet's probes are dropped, no Pod becomes ready.
     for own in host.addresses.iter().filter(|_| host.has_services) {
@@ -90,10 +86,9 @@ pub(crate) fn sample_routed(
             format!("iifname \"{bridge}\" meta pkttype host {ip} daddr {to} jump {SAMPLE}")
         })
     });
-    table.chain("to_server").splice(..0, rules);
-    if let Some(published) = table.chains.get_mut("published") {
-        published.insert(0, format!("iifname != \"{bridge}\" jump {SAMPLE}"));
-    }
+    table.add("to_server", Stage::Log, rules);
+    let from_outside = format!("iifname != \"{bridge}\" jump {SAMPLE}");
+    table.add("published", Stage::Log, host.published.as_ref().map(|_| from_outside));
     table
 }
 

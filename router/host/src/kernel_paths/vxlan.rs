@@ -142,7 +142,7 @@ impl Vxlan {
         cards: &TrustedCards,
         state: &KernelState,
         routed: Option<(&Card, &[IpNet])>,
-    ) -> Table<String> {
+    ) -> Table {
         let mut next = self.numbers.values().max().map_or(NOBODY, |last| *last) + 1;
         for name in state.peers.keys() {
             self.numbers.entry(*name).or_insert_with(|| {

@@ -33,9 +33,9 @@ pub(crate) fn generation(netlink: &mut Netfilter) -> io::Result<Option<u32>> {
 ///
 /// # Errors
 /// The kernel could not list the table.
-pub(crate) fn difference<R>(
+pub(crate) fn difference(
     netlink: &mut Netfilter,
-    installed: &Table<R>,
+    installed: &Table,
     fingerprint: Option<&Fingerprint>,
 ) -> io::Result<Option<String>> {
     let mut wrong = None;
@@ -58,7 +58,7 @@ pub(crate) fn difference<R>(
 }
 
 /// Returns a description of the first difference between the found and the installed chains.
-fn differing_chain<R>(found: &Rules, installed: &Table<R>) -> Option<String> {
+fn differing_chain(found: &Rules, installed: &Table) -> Option<String> {
     for (name, rules) in &installed.chains {
         match found.get(name).map(Vec::len) {
             None => return Some(format!("chain {name} is missing")),

@@ -28,7 +28,7 @@ pub(crate) struct Fingerprint(BTreeMap<String, u64>);
 
 impl Fingerprint {
     /// Reads the fingerprint of a table that exists.
-    pub(crate) fn read<R>(netlink: &mut Netfilter, table: &Table<R>) -> io::Result<Self> {
+    pub(crate) fn read(netlink: &mut Netfilter, table: &Table) -> io::Result<Self> {
         let mut parts = BTreeMap::<String, DefaultHasher>::new();
         chains(netlink, table.id, |chain, message| {
             let settings = CHAIN_SETTINGS.map(|attribute| find(message, attribute));
@@ -47,9 +47,9 @@ impl Fingerprint {
 }
 
 /// Returns a description of the first part of a table whose content differs. The table must have the right chains.
-pub(crate) fn difference<R>(
+pub(crate) fn difference(
     netlink: &mut Netfilter,
-    table: &Table<R>,
+    table: &Table,
     installed: Option<&Fingerprint>,
 ) -> io::Result<Option<String>> {
     for (name, set) in table.sets.iter().filter(|(_, set)| !is_dynamic(set) && !has_intervals(set))

@@ -152,7 +152,7 @@ impl OptionalTables {
     pub async fn replace(
         &self,
         id: &'static TableId,
-        table: Option<Table<String>>,
+        table: Option<Table>,
     ) -> Result<(), Diagnosis> {
         self.call(|reply| Request::Replace(id, table, reply)).await
     }

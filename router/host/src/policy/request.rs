@@ -23,7 +23,7 @@ pub(super) enum Request {
     Interfaces(Vec<String>),
     Latch(Reply<()>),
     Bypassed(Reply<()>),
-    Replace(&'static TableId, Option<Table<String>>, Reply<()>),
+    Replace(&'static TableId, Option<Table>, Reply<()>),
     Find(&'static TableId, &'static str, Vec<Key>, Reply<Vec<Key>>),
     Count(Vec<PolicyStatus>, oneshot::Sender<Vec<PolicyStatus>>),
     Check(Vec<Attachment>, oneshot::Sender<Vec<Attachment>>),

@@ -15,8 +15,7 @@ use crate::firewall::dropped::{sample_forwarded, sample_routed};
 use crate::forwarding::Routers;
 use crate::sysctl::is_rp_filter_strict;
 use crate::tables::{
-    add_dns_port, add_latch_reminder, add_transit, balanced, host_nat, host_without_nat,
-    local_networks,
+    add_dns_port, add_transit, balanced, host_nat, host_without_nat, local_networks, pass_to_pods,
 };
 
 /// The tables of policies and ports, and the state that they enforce.
@@ -24,7 +23,7 @@ use crate::tables::{
 pub(super) struct Installed {
     pub(super) state: Arc<PolicyState>,
     pub(super) ruleset: Ruleset,
-    pub(super) ports: Table<String>,
+    pub(super) ports: Table,
     pub(super) transit: Transit,
 }
 
@@ -46,7 +45,7 @@ pub(super) struct Step {
 pub(super) struct NatParts {
     pub(super) host: Option<(HostState, Routers)>,
     /// The rules of a gateway, an exit or a Node.
-    pub(super) networks: Option<Table<String>>,
+    pub(super) networks: Option<Table>,
     /// The result of [`external`].
     pub(super) external: BTreeSet<IpAddr>,
     pub(super) has_latches: bool,
@@ -144,7 +143,7 @@ impl Rules<'_> {
         if self.log { sample_forwarded(ruleset.with_drop_log(), bridge) } else { ruleset }
     }
 
-    fn ports(&self, ports: &BTreeMap<String, Port>, state: &PolicyState) -> Table<String> {
+    fn ports(&self, ports: &BTreeMap<String, Port>, state: &PolicyState) -> Table {
         let mut table = nft::ports(ports);
         local_networks(&self.options.ranges, &state.networks)
             .into_iter()
@@ -157,7 +156,7 @@ impl Rules<'_> {
     }
 
     /// Returns the table of translations, if the host needs one.
-    pub(super) fn nat(&self, parts: &NatParts) -> Option<Table<String>> {
+    pub(super) fn nat(&self, parts: &NatParts) -> Option<Table> {
         let Options { bridge, ranges, .. } = self.options;
         let mut table = parts.networks.clone().unwrap_or_else(|| Table::new(&NAT));
         if let Some((host, routers)) =
@@ -179,9 +178,7 @@ impl Rules<'_> {
                 table.merge(host_without_nat(bridge, host, routers));
             }
         }
-        if parts.has_latches {
-            add_latch_reminder(&mut table, bridge);
-        }
+        pass_to_pods(&mut table, bridge, parts.has_latches);
         Some(table.linked()).filter(|table| !table.chains.is_empty())
     }
 }

@@ -15,7 +15,7 @@ use crate::netfilter::objects::table_names;
 use crate::netfilter::transaction::{self, NftError};
 
 /// The desired content of a table that only exists sometimes. `None` deletes it.
-pub(super) type Wanted = (&'static TableId, Option<Table<String>>);
+pub(super) type Wanted = (&'static TableId, Option<Table>);
 
 #[derive(Debug, Default)]
 pub(super) struct Store {
@@ -24,10 +24,10 @@ pub(super) struct Store {
     pub(super) former: Former,
     /// The tables that only exist sometimes, by name: those for masquerading and for kernel paths. A missing entry means
     /// that the table is unknown, and `None` that there is none.
-    optional: BTreeMap<&'static str, Option<Table<String>>>,
+    optional: BTreeMap<&'static str, Option<Table>>,
     /// The last content of these tables that the kernel accepted. A table that it never accepted needs no repair: the
     /// sender of the request got the error, and may do without the table.
-    kept: BTreeMap<&'static str, Table<String>>,
+    kept: BTreeMap<&'static str, Table>,
     /// The generation of the nftables ruleset when the tables were last known to be intact.
     intact: Option<u32>,
     /// The rules and intervals of each table as `nft` last wrote them, by its name.
@@ -129,7 +129,7 @@ impl Store {
     }
 
     /// Reads back a table if one of these transactions has just changed it.
-    fn take_fingerprint<R>(&mut self, table: &Table<R>, changes: &[Transaction]) {
+    fn take_fingerprint(&mut self, table: &Table, changes: &[Transaction]) {
         if changes.iter().any(|it| it.table == table.id && !it.commands.is_empty()) {
             self.fingerprints.remove(table.id.name);
             let read = Fingerprint::read(&mut self.netlink, table);

@@ -5,13 +5,13 @@
 
 use weft_layout::marks::PASSED;
 use weft_layout::rules::LATCH;
-use weft_policy::nft::{Key, Table, Value};
+use weft_policy::nft::{Key, Stage, Table, Value};
 
 use super::masquerade::UNTRANSLATED;
 use crate::latches::BARE_WAY;
 
 /// Adds the maps and the chain that [`opening`] needs.
-fn add_maps(table: &mut Table<String>) {
+fn add_maps(table: &mut Table) {
     let maps = [
         ("plain_marks", "mark", Value::Mark(PASSED)),
         ("other_marks", "verdict", Value::Jump("open".to_owned())),
@@ -34,7 +34,7 @@ fn opening(condition: &str) -> [String; 2] {
 }
 
 /// Returns the content of [`LATCH`].
-pub(crate) fn latch() -> Table<String> {
+pub(crate) fn latch() -> Table {
     let mut table = Table::new(&LATCH);
     add_maps(&mut table);
     // Comparing the bridge's name needs a further module. Its ports are `wv*` and `weft-*`, unlike `wlan0` or `wan`.
@@ -46,12 +46,14 @@ pub(crate) fn latch() -> Table<String> {
     table
 }
 
-/// Lets the table of translations set the bit again. Bridged packets pass the postrouting rules of other software after
-/// [`LATCH`], and these may replace the mark.
-pub(crate) fn add_latch_reminder(table: &mut Table<String>, bridge: &str) {
+/// Ends the way of packets to Pods through [`UNTRANSLATED`]. With `has_latches`, they get the bit again. Bridged packets pass
+/// the postrouting rules of other software after [`LATCH`], and these may replace the mark.
+pub(crate) fn pass_to_pods(table: &mut Table, bridge: &str, has_latches: bool) {
     let to_bridge = format!("oifname \"{bridge}\"");
-    add_maps(table);
-    let chain = table.chains.entry(UNTRANSLATED.to_owned()).or_default();
-    chain.retain(|rule| *rule != format!("{to_bridge} return"));
-    chain.splice(..0, opening(&to_bridge));
+    if has_latches {
+        add_maps(table);
+        table.add(UNTRANSLATED, Stage::Usual, opening(&to_bridge));
+    } else if table.chains.contains_key(UNTRANSLATED) {
+        table.add(UNTRANSLATED, Stage::Usual, [format!("{to_bridge} return")]);
+    }
 }

@@ -29,7 +29,7 @@ pub(crate) fn masquerade(
     ranges: &[IpNet],
     exempt: Option<&[IpAddr]>,
     is_strict: bool,
-) -> Table<String> {
+) -> Table {
     let mut table = Table::new(&NAT);
     // This is a set because an element changes within a millisecond, whereas a rule needs `nft`.
     table.add_set("strict", "type ifname", is_strict.then(|| Key::Interface(bridge.to_owned())));
@@ -67,15 +67,9 @@ pub(crate) fn masquerade(
     if exempt.is_some() {
         let test = |to: IpAddr| format!("{} daddr {to} counter drop", FamilyWords::of(to).ip);
         table.append(ARRIVED, OUTSIDE.map(|to| test(to.ip())));
-        leaving(&mut table, bridge).extend(leaks);
+        table.append(UNTRANSLATED, leaks);
     }
     table
-}
-
-/// Returns the chain [`UNTRANSLATED`], whose first rule ends the way of packets to Pods.
-pub(super) fn leaving<'a>(table: &'a mut Table<String>, bridge: &str) -> &'a mut Vec<String> {
-    let first = || vec![format!("oifname \"{bridge}\" return")];
-    table.chains.entry(UNTRANSLATED.to_owned()).or_insert_with(first)
 }
 
 #[cfg(test)]

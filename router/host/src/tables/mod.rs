@@ -23,10 +23,10 @@ mod tests;
 mod transit;
 mod vxlan;
 
-pub(crate) use latch::{add_latch_reminder, latch};
+pub(crate) use latch::{latch, pass_to_pods};
 pub(crate) use masquerade::{OUTSIDE, masquerade};
 pub(crate) use nat::{balanced, host_nat, host_without_nat};
-pub(crate) use networks::{ALIASES, aliases_in, evidence, local_networks, networks};
+pub(crate) use networks::{ALIASES, evidence, local_networks, networks};
 pub(crate) use plain_routes::{
     Card, NextHop, ROUTE_USE_SECONDS, RouteEnds, USED_ROUTES, plain_routes,
 };

@@ -6,9 +6,9 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use weft_desired::host::HostState;
 use weft_layout::rules::{FamilyWords, NAT};
-use weft_policy::nft::{Key, Table};
+use weft_policy::nft::{Key, Stage, Table};
 
-use super::masquerade::{leaving, masquerade};
+use super::masquerade::{UNTRANSLATED, masquerade};
 use crate::forwarding::Routers;
 
 /// Returns the part of the table for a host that has addresses in the mesh. With `rewrites`, rules may change the bytes
@@ -20,7 +20,7 @@ pub(crate) fn host_nat(
     routers: &Routers,
     is_strict: bool,
     rewrites: bool,
-) -> Table<String> {
+) -> Table {
     let mut table =
         masquerade(bridge, ranges, host.masquerade.then_some(&host.exempt[..]), is_strict);
     let addresses: Vec<_> = host.addresses.iter().map(IpNet::addr).collect();
@@ -30,7 +30,7 @@ pub(crate) fn host_nat(
     if let Some(ports) = &host.published {
         super::published::add(&mut table, bridge, &addresses, ports, &host.siblings);
         if host.has_services && rewrites {
-            table.chain("published").splice(..0, crate::presence::return_if_deserted());
+            table.add("published", Stage::Exempt, crate::presence::return_if_deserted());
         }
     }
     // A new VPN takes the packets for the mesh until Weft's routing rules have moved. NAT would then forget a
@@ -41,13 +41,13 @@ pub(crate) fn host_nat(
             format!("ct status snat ct direction original ct reply {ip} daddr {}", own.addr());
         format!("{ip} daddr {} {is_masqueraded} oifname != \"lo\" counter drop", own.trunc())
     });
-    leaving(&mut table, bridge).splice(1..1, strays);
+    table.add(UNTRANSLATED, Stage::Ending, strays);
     super::transit::add(&mut table, bridge, routers, host.has_services);
     table
 }
 
 /// Returns what remains of that in a kernel without NAT.
-pub(crate) fn host_without_nat(bridge: &str, host: &HostState, routers: &Routers) -> Table<String> {
+pub(crate) fn host_without_nat(bridge: &str, host: &HostState, routers: &Routers) -> Table {
     let mut table = Table::new(&NAT);
     super::transit::add(&mut table, bridge, routers, host.has_services);
     table
@@ -55,11 +55,7 @@ pub(crate) fn host_without_nat(bridge: &str, host: &HostState, routers: &Routers
 
 /// Returns the part that drops the connections which IPVS has taken from another interface in the name of a Pod. Earlier
 /// hooks know either the interface or the destination. `external` has the Pods that may be on other interfaces.
-pub(crate) fn balanced(
-    bridge: &str,
-    ranges: &[IpNet],
-    external: &BTreeSet<IpAddr>,
-) -> Table<String> {
+pub(crate) fn balanced(bridge: &str, ranges: &[IpNet], external: &BTreeSet<IpAddr>) -> Table {
     let mut table = Table::new(&NAT);
     for range in ranges.iter().map(IpNet::trunc) {
         let FamilyWords { ip, address_type, .. } = FamilyWords::of(range.addr());

@@ -3,8 +3,6 @@
 //! Routes take the packets of Pods to the data plane. If a route is missing, a rule here drops the packet, so that it never
 //! leaves unencrypted. These rules also stay while the daemon is down.
 
-use std::net::IpAddr;
-
 use ipnet::IpNet;
 use weft_api::networks::LanRoute;
 use weft_desired::networks::NetworkState;
@@ -27,12 +25,12 @@ const SOURCES: &str = "sources";
 const CLAMP: &str = "clamp";
 const DIVERT: &str = "divert";
 const OWN_DIVERT: &str = "own_divert";
-/// The stages of [`DIVERT`] for packets from the bridge: one for replies, and two for the others.
+/// The parts of [`DIVERT`] for packets from the bridge: one for replies, and two for the others.
 const BACK: &str = "back";
 const ADMISSION: &str = "admission";
 const FORTH: &str = "forth";
 const LEAVING: &str = "leaving";
-/// Its stages for packets to the bridge, for those to other interfaces, and for those of them from the bridge.
+/// Its parts for packets to the bridge, for those to other interfaces, and for those of them from the bridge.
 const INWARD: &str = "inward";
 const OUTWARD: &str = "outward";
 const GUARD: &str = "guard";
@@ -59,7 +57,7 @@ pub(crate) fn networks(
     ranges: &[IpNet],
     state: &NetworkState,
     rewrites: bool,
-) -> [Option<Table<String>>; 2] {
+) -> [Option<Table>; 2] {
     // Without an address in the mesh, the host forwards nothing.
     if state.host.is_none() {
         return [None, None];
@@ -120,7 +118,7 @@ pub(crate) fn networks(
     }
     evidence::add(&mut table, bridge, ranges, state);
     if marks || !state.routes.is_empty() {
-        add_stages(&mut table, bridge);
+        call_parts(&mut table, bridge);
     }
     [&NETWORKS, &NAT].map(|id| table.part(id))
 }
@@ -136,7 +134,7 @@ fn clamp(table: &mut Builder, mtu: u32) {
 }
 
 /// Completes the chains [`DIVERT`] and [`LEAVING`].
-fn add_stages(table: &mut Builder, bridge: &str) {
+fn call_parts(table: &mut Builder, bridge: &str) {
     let from = format!("iifname \"{bridge}\"");
     // Packets come from the bridge and return to it, but the Pod must go on sending them to the host.
     table.rule(INWARD, "icmp type redirect drop");
@@ -199,18 +197,9 @@ fn add_gateway(
     }
 }
 
-/// Returns the aliases in a listing of the chain [`ALIASES`].
-pub(crate) fn aliases_in(listing: &str) -> impl Iterator<Item = IpNet> {
-    listing.lines().filter_map(|rule| {
-        let alias = rule.split_once(" dnat ")?.0.rsplit(' ').next()?;
-        // `nft` prints a prefix of one address without its length.
-        alias.parse().ok().or_else(|| alias.parse::<IpAddr>().ok().map(IpNet::from))
-    })
-}
-
 /// Returns the part of [`PORTS`] for the frames that Pods without a gateway send to the data plane, although their
 /// destination is behind this bridge.
-pub(crate) fn local_networks(ranges: &[IpNet], state: &NetworkState) -> Option<Table<String>> {
+pub(crate) fn local_networks(ranges: &[IpNet], state: &NetworkState) -> Option<Table> {
     if state.served.is_empty() && state.local_exit_users.is_empty() {
         return None;
     }

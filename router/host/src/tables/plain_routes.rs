@@ -11,7 +11,6 @@
 //!
 //! Plain routes carry only packets between addresses of the mesh. Other frames go to the TAP, and are encrypted.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -62,11 +61,12 @@ pub(crate) struct NextHop {
 }
 
 /// Returns the content of the table.
-pub(crate) fn plain_routes(ends: RouteEnds<'_>, hops: &[NextHop]) -> Table<String> {
+pub(crate) fn plain_routes(ends: RouteEnds<'_>, hops: &[NextHop]) -> Table {
     let used = format!(
         "type ether_addr; size 4096; flags dynamic,timeout; timeout {ROUTE_USE_SECONDS}s; gc-interval 1m"
     );
-    let mut table = Table { chains: chains(ends), ..Table::new(&PLAIN_ROUTES) };
+    let mut table = Table::new(&PLAIN_ROUTES);
+    chains(ends).into_iter().for_each(|(chain, rules)| table.append(&chain, rules));
     for (name, kind) in SETS.into_iter().chain([(USED_ROUTES, used.as_str())]) {
         table.add_set(name, kind, []);
     }
@@ -89,7 +89,7 @@ const SETS: [(&str, &str); 4] = [
     ("peers", "type ether_addr . ether_addr"),
 ];
 
-fn chains(ends: RouteEnds<'_>) -> BTreeMap<String, Vec<String>> {
+fn chains(ends: RouteEnds<'_>) -> [(String, Vec<String>); 5] {
     let RouteEnds { card: Card { name: card, mac }, tap, .. } = ends;
     let [own, bridge, data_plane] = [*mac, ends.bridge, ends.data_plane].map(Key::Mac);
     let send = format!("ether saddr set {own} fwd to \"{card}\"");
@@ -128,13 +128,13 @@ fn chains(ends: RouteEnds<'_>) -> BTreeMap<String, Vec<String>> {
     refusing.push("counter drop".to_owned());
     let send_probe = format!("ether daddr set ether daddr map @probes {send}");
     let receive_probe = format!("ether saddr . ether saddr @peers {}", deliver(&data_plane));
-    BTreeMap::from([
+    [
         (format!("{INGRESS}{ROUTE_END}"), [sending, other_sending, vec![encrypt]].concat()),
         (format!("{INGRESS}{card}"), [receiving, other_receiving].concat()),
         ("receive_other".to_owned(), refusing),
         ("send_probe".to_owned(), vec![send_probe, "drop".to_owned()]),
         ("receive_probe".to_owned(), vec![receive_probe, "drop".to_owned()]),
-    ])
+    ]
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use weft_api::publish::{PortProtocol, PublishedPort};
 use weft_layout::rules::FamilyWords;
 use weft_policy::Protocol;
-use weft_policy::nft::{Key, Set, Table, Value};
+use weft_policy::nft::{Key, Set, Stage, Table, Value};
 
 use super::masquerade::{OUTPUT, POSTROUTING, PREROUTING};
 
@@ -38,7 +38,7 @@ fn map_name(name: &str, carrier: Protocol, words: FamilyWords) -> String {
 
 /// Adds the ports, each with an address of its Pod. `addresses` are those of the host in the mesh.
 pub(super) fn add(
-    table: &mut Table<String>,
+    table: &mut Table,
     bridge: &str,
     addresses: &[IpAddr],
     ports: &[(PublishedPort, IpAddr)],
@@ -82,7 +82,7 @@ pub(super) fn add(
         table.add_set(&format!("selves_{ip}"), &format!("type {address} . {address}"), keys);
         sources.push(format!("{ip} saddr . {ip} daddr @selves_{ip} masquerade"));
     }
-    table.chain(POSTROUTING).splice(..0, sources);
+    table.add(POSTROUTING, Stage::Origin, sources);
     // Another machine on the link can send packets to a loopback address.
     table.append(PREROUTING, ["ip daddr 127.0.0.0/8 return"]);
     for hook in [PREROUTING, OUTPUT] {

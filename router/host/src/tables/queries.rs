@@ -41,7 +41,7 @@ pub(crate) fn add_dns_port(table: &mut Ruleset, addresses: &[IpAddr]) {
 /// Adds the translation of [`RESOLVER`], and exempts the queries from all others, such as that of a published port 53.
 /// Without `rewrites`, the translation also changes the port.
 pub(super) fn add_translations(
-    table: &mut Table<String>,
+    table: &mut Table,
     bridge: &str,
     addresses: &[IpAddr],
     rewrites: bool,

@@ -24,7 +24,7 @@ fn ranges() -> Vec<IpNet> {
     all("10.32.0.0/12 fd00:77::/48")
 }
 
-fn script(tables: impl IntoIterator<Item = Table<String>>) -> String {
+fn script(tables: impl IntoIterator<Item = Table>) -> String {
     tables.into_iter().map(|table| table.linked().transaction_from(None).to_string()).collect()
 }
 
@@ -77,10 +77,9 @@ fn host_that_translates_for_containers() {
     };
     let routers =
         crate::forwarding::Routers { ipv4: Some(all("wg0")), ipv6: Some(BTreeSet::new()) };
-    insta::assert_snapshot!(script([
-        host_nat(BRIDGE, &ranges(), &host, &routers, true, true),
-        balanced(BRIDGE, &ranges(), &all("10.32.0.9"))
-    ]));
+    let mut table = host_nat(BRIDGE, &ranges(), &host, &routers, true, true);
+    pass_to_pods(&mut table, BRIDGE, false);
+    insta::assert_snapshot!(script([table, balanced(BRIDGE, &ranges(), &all("10.32.0.9"))]));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use weft_layout::rules::{FamilyWords, NAT, POLICIES};
 use weft_policy::nft::{BASE, Key, Ruleset, Stage, Table};
 
-use super::masquerade::leaving;
+use super::masquerade::UNTRANSLATED;
 use crate::forwarding::Routers;
 use crate::netfilter::compare::counters;
 use crate::netfilter::netlink::Netfilter;
@@ -16,9 +16,9 @@ const FROM_BRIDGE: &str = "meta iifkind \"bridge\"";
 
 /// Adds the rules for packets from other bridges, if any address family needs them. With `has_services`, kube-proxy may
 /// lead connections to other nodes.
-pub(super) fn add(table: &mut Table<String>, bridge: &str, routers: &Routers, has_services: bool) {
+pub(super) fn add(table: &mut Table, bridge: &str, routers: &Routers, has_services: bool) {
     if *routers != Routers::default() {
-        leaving(table, bridge).insert(1, format!("{FROM_BRIDGE} jump {TRANSIT}"));
+        table.add(UNTRANSLATED, Stage::Origin, [format!("{FROM_BRIDGE} jump {TRANSIT}")]);
         add_chain(table, bridge, routers, has_services);
     }
 }
@@ -37,12 +37,7 @@ pub(crate) fn add_transit(
     }
 }
 
-fn add_chain<R: From<String>>(
-    table: &mut Table<R>,
-    bridge: &str,
-    routers: &Routers,
-    has_services: bool,
-) {
+fn add_chain(table: &mut Table, bridge: &str, routers: &Routers, has_services: bool) {
     table.append(TRANSIT, ["iifname", "oifname"].map(|key| format!("{key} \"{bridge}\" return")));
     // Multicast routing has its own switch. The host's own neighbour discovery has an input interface too, but no forwarded
     // packet has its hop limit.

@@ -78,7 +78,7 @@ pub(crate) fn vxlan(
     peers: &[Sender],
     ranges: &[NumberedRange],
     routed: Option<(&Card, &[IpNet])>,
-) -> Table<String> {
+) -> Table {
     let mut table = Table::new(&VXLAN);
     for (name, kind) in SETS {
         table.add_set(name, kind, []);

@@ -135,7 +135,7 @@ impl Transaction {
     }
 }
 
-impl<R> Table<R> {
+impl Table {
     /// Applies a transaction between two excerpts to the whole table. `excerpt` is the newer one.
     pub fn apply(&mut self, transaction: &Transaction, excerpt: Self) {
         self.chains = excerpt.chains;

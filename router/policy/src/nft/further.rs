@@ -22,18 +22,7 @@ fn prefixes(ports: &BTreeMap<String, Port>) -> impl Iterator<Item = (&String, &P
 }
 
 /// Adds the exceptions to the table at the ports.
-pub(super) fn allow(table: &mut Table<String>, ports: &BTreeMap<String, Port>) {
-    if prefixes(ports).next().is_none() {
-        return;
-    }
-    for reason in ["arp", "ipv4", "ipv6"] {
-        let (drop, chain) = (format!("goto drop_{reason}"), format!("further_{reason}"));
-        let rules = table.chains.get_mut(&format!("check_{reason}")).into_iter().flatten();
-        for rule in rules.filter(|rule| rule.contains("!= @ipv")) {
-            *rule = rule.replace(&drop, &format!("jump {chain}"));
-        }
-        table.chains.insert(chain, vec![drop]);
-    }
+pub(super) fn allow(table: &mut Table, ports: &BTreeMap<String, Port>) {
     for (name, _, prefix) in prefixes(ports) {
         let ip = FamilyWords::of(prefix.addr()).ip;
         let raw = Key::RawRange(prefix.network(), prefix.broadcast());
@@ -51,13 +40,10 @@ pub(super) fn allow(table: &mut Table<String>, ports: &BTreeMap<String, Port>) {
             ]
         };
         for (chain, condition) in conditions {
-            table.chain(chain).insert(0, format!("iifname \"{name}\" {condition} return"));
+            table.add(chain, Stage::Exempt, [format!("iifname \"{name}\" {condition} return")]);
         }
-        // This precedes the rule that marks a packet with its receiver, so that policies track the connection as they
-        // do for the Pod's own addresses.
-        let rules = table.chain("receive");
-        let before_last = rules.len().saturating_sub(1);
-        rules.insert(before_last, format!("oifname \"{name}\" {ip} daddr {prefix} accept"));
+        // The packet is not marked with its receiver, so policies track the connection as for the Pod's own addresses.
+        table.append("receive", [format!("oifname \"{name}\" {ip} daddr {prefix} accept")]);
     }
 }
 

@@ -2,18 +2,7 @@
 
 use super::compiler::{Compiler, RECEIVERS};
 use super::senders::SENDERS;
-use super::{Action, BASE, JUDGE, Line, Match, OUTPUT, Ruleset, Stage, networks};
-
-impl Ruleset {
-    /// Appends lines to a stage of a chain. Without lines, no chain is created.
-    pub fn add(&mut self, chain: &str, stage: Stage, lines: impl IntoIterator<Item: Into<Line>>) {
-        for line in lines {
-            let chain = self.chain(chain);
-            let end = chain.partition_point(|line| line.stage <= stage);
-            chain.insert(end, Line { stage, ..line.into() });
-        }
-    }
-}
+use super::{Action, BASE, JUDGE, Line, Match, OUTPUT, Stage, networks};
 
 /// Returns the lines that take an action for the packets to which no policy applies.
 pub(super) fn exemptions(action: &Action) -> [Line; 4] {

@@ -16,7 +16,7 @@
 //! | `further` | the rules of both for further addresses of Pods |
 //! | `table` | what the tables have in common: sets, chains, and transactions |
 //! | `excerpt` | small changes without compiling everything |
-//! | `rule` | the rules of the table of policies |
+//! | `rule` | their rules, and the stages that order these |
 //! | `interpret` | evaluates a packet by these rules, as the kernel would |
 //! | `tighten` | finds the addresses where a change may deny connections that were allowed |
 
@@ -70,7 +70,7 @@ pub const LOG_GROUP: u16 = 6783;
 
 /// The content of the table of policies. Names are hashes of what they stand for. Therefore equal clusters have
 /// equal rulesets, and a change affects only the sets and chains that differ.
-pub type Ruleset = Table<Line>;
+pub type Ruleset = Table;
 
 /// The number of a Pod: the last four bytes of its MAC address, which differ between the Pods of a node.
 pub const fn pod_number([_, _, a, b, c, d]: [u8; 6]) -> u32 {

@@ -80,7 +80,6 @@ impl Ruleset {
         for to in gateway.exposed_to.iter().map(IpNet::trunc) {
             admit.push(format!("{} saddr {to} return", FamilyWords::of(to.addr()).ip));
         }
-        admit.push("goto drop_unexposed".to_owned());
 
         for name in [BASE, TO_HOST, OUTPUT] {
             let ending = format!("ct status & {ENDING:#x} != 0 jump ending");
@@ -100,6 +99,7 @@ impl Ruleset {
         }
         self.append("from_outside", forwarded);
         self.append("admit", admit);
+        self.add("admit", Stage::Otherwise, ["goto drop_unexposed"]);
         let ending = |side| format!("{side} \"{bridge}\" meta l4proto 17 counter drop");
         self.append("ending", ["iifname", "oifname"].map(ending));
         if !gateway.addresses.is_empty() {
@@ -130,10 +130,12 @@ impl Ruleset {
         for range in ranges {
             let is_for_other_interfaces =
                 |line: &Line| matches!(line.matches[..], [Match::NotFrom(_), Match::NotTo(_)]);
-            self.chain(BASE).retain(|line| !is_for_other_interfaces(line));
+            self.chains
+                .entry(BASE.to_owned())
+                .or_default()
+                .retain(|line| !is_for_other_interfaces(line));
             let rule = format!("{} saddr {range} return", FamilyWords::of(range.addr()).ip);
-            let admit = self.chain("admit");
-            admit.insert(admit.len().saturating_sub(1), rule.into());
+            self.append("admit", [rule]);
         }
         self
     }

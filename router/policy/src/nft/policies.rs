@@ -9,7 +9,8 @@ use super::compiler::{
 use super::conditions::Place;
 use super::selections::{Selections, Update};
 use super::{
-    Action, End, JUDGE, Key, Keys, Line, Match, POLICIES, Ruleset, Value, networks, pod_number,
+    Action, End, JUDGE, Key, Keys, Line, Match, POLICIES, Ruleset, Stage, Value, networks,
+    pod_number,
 };
 use crate::{Cluster, Direction, Family, NetworkPolicy, Pod, PolicyRef};
 impl Ruleset {
@@ -46,8 +47,11 @@ impl Ruleset {
     /// Answers TCP segments outside of tracked connections with a reset, so that their sender does not wait in vain.
     #[must_use]
     pub fn with_resets(mut self) -> Self {
-        let reset = Line::from("meta l4proto 6 reject with tcp reset".to_owned());
-        self.chain(&format!("drop_{UNTRACKED}")).insert(0, reset);
+        self.add(
+            &format!("drop_{UNTRACKED}"),
+            Stage::Ending,
+            ["meta l4proto 6 reject with tcp reset"],
+        );
         self
     }
 }

@@ -14,7 +14,7 @@ use weft_layout::ROUTE_PORT;
 use weft_layout::rules::PORTS;
 
 use super::pod_port::Port;
-use super::{Key, Table, Value, pod_number};
+use super::{Key, Stage, Table, Value, pod_number};
 
 /// The set with the ports of kernel paths through which the daemon has recently sent a probe. Only these carry packets of
 /// Pods, so the paths close by themselves when the daemon is killed and can no longer withdraw its trust in a peer.
@@ -22,7 +22,7 @@ pub const PROBED: &str = "probed";
 
 /// Returns the content of the table for these ports, by the names of their interfaces. Other interfaces with the name of a
 /// Pod's port forward nothing.
-pub fn ports(ports: &BTreeMap<String, Port>) -> Table<String> {
+pub fn ports(ports: &BTreeMap<String, Port>) -> Table {
     let mut table = Table::new(&PORTS);
     // The kernel adds the elements. One that is unused for a minute is deleted; its burst is full again by then.
     // Without `gc-interval`, the kernel would search each set for such elements every second.
@@ -69,24 +69,25 @@ pub fn ports(ports: &BTreeMap<String, Port>) -> Table<String> {
     for (reason, _) in REASONS {
         table.append(&format!("drop_{reason}"), ["counter drop"]);
     }
+    table.add("receive", Stage::Otherwise, ["meta priority set oifname map @numbers"]);
     super::further::allow(&mut table, ports);
     table
 }
 
 /// Removes the hook that only kernel paths need from that table.
 #[must_use]
-pub fn without_kernel_paths(mut table: Table<String>) -> Table<String> {
+pub fn without_kernel_paths(mut table: Table) -> Table {
     table.chains.remove("to_nodes");
     table
 }
 
 /// Removes the rules that change frames from that table. Only plain routes need them, and Pods of other software.
 #[must_use]
-pub fn without_rewrites(mut table: Table<String>) -> Table<String> {
+pub fn without_rewrites(mut table: Table) -> Table {
     table
         .chains
         .values_mut()
-        .for_each(|rules| rules.retain(|rule| !rule.contains("ether daddr set")));
+        .for_each(|rules| rules.retain(|rule| !rule.to_string().contains("ether daddr set")));
     table
 }
 
@@ -159,7 +160,7 @@ const LIMITS: [(&str, &str); 5] = [
 
 /// The chains. `limit SET` stands for the rule that enforces a limit of [`LIMITS`]. The names of Pods' ports begin with
 /// `wv`; see `host_ifname` in `weft-layout`.
-const CHAINS: [(&str, &[&str]); 24] = [
+const CHAINS: [(&str, &[&str]); 27] = [
     (
         "from_pods",
         &[
@@ -266,7 +267,7 @@ const CHAINS: [(&str, &[&str]); 24] = [
             "arp plen != 4 goto drop_arp",
             "iifname . arp saddr ether != @macs goto drop_arp",
             // A host without an address sends from 0.0.0.0 (RFC 5227).
-            "arp saddr ip != 0.0.0.0 iifname . ether saddr . arp saddr ip != @ipv4 goto drop_arp",
+            "arp saddr ip != 0.0.0.0 iifname . ether saddr . arp saddr ip != @ipv4 jump further_arp",
             "meta pkttype { broadcast, multicast } jump limit_groups",
         ],
     ),
@@ -276,7 +277,7 @@ const CHAINS: [(&str, &[&str]); 24] = [
             // Later fragments. IPv4 has no extension headers, so the first fragment contains the type of an ICMP message.
             "ip frag-off & 0x1fff != 0 meta pkttype { host, other } iifname . ether saddr . ip saddr @ipv4 accept",
             "jump check_sender",
-            "iifname . ether saddr . ip saddr != @ipv4 goto drop_ipv4",
+            "iifname . ether saddr . ip saddr != @ipv4 jump further_ipv4",
             "ip option lsrr exists goto drop_route",
             "ip option ssrr exists goto drop_route",
             "meta pkttype { broadcast, multicast } jump limit_groups",
@@ -305,7 +306,7 @@ const CHAINS: [(&str, &[&str]); 24] = [
             // Before the check of the source, which may be the same forged address.
             "icmpv6 type nd-neighbor-advert jump check_target",
             "ip6 saddr :: jump check_unspecified",
-            "ip6 saddr != :: iifname . ether saddr . ip6 saddr != @ipv6 goto drop_ipv6",
+            "ip6 saddr != :: iifname . ether saddr . ip6 saddr != @ipv6 jump further_ipv6",
             "meta pkttype { broadcast, multicast } jump limit_groups",
             "frag frag-off != 0 accept",
             "meta l4proto 58 goto check_icmpv6",
@@ -315,6 +316,10 @@ const CHAINS: [(&str, &[&str]); 24] = [
             "goto drop_header",
         ],
     ),
+    // Packets from an address that is not the Pod's. These chains return if it is one of its further addresses.
+    ("further_arp", &["goto drop_arp"]),
+    ("further_ipv4", &["goto drop_ipv4"]),
+    ("further_ipv6", &["goto drop_ipv6"]),
     // Messages of hosts without an address.
     (
         "check_unspecified",
@@ -384,7 +389,6 @@ const CHAINS: [(&str, &[&str]); 24] = [
              nd-router-solicit, nd-neighbor-solicit, nd-neighbor-advert } accept",
             "ip protocol igmp accept",
             "oifname . ether daddr . ip6 daddr @ipv6 accept",
-            "meta priority set oifname map @numbers",
         ],
     ),
 ];

@@ -1,4 +1,4 @@
-//! The rules of the table of policies. `Display` writes them in the language of `nft`.
+//! The rules of a table. `Display` writes them in the language of `nft`.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use crate::{Family, Protocol};
 /// the action.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Line {
-    /// Its place in a base chain.
+    /// Its place in its chain.
     pub stage: Stage,
     /// The conditions.
     pub matches: Vec<Match>,
@@ -22,9 +22,13 @@ pub struct Line {
     pub policies: Vec<String>,
 }
 
-/// The parts of a base chain, in their order.
+/// The places in a chain, in their order. A chain's own rules are at [`Self::Verdict`], unless they name another one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
+    /// Logs a sample of the packets that enter the chain.
+    Log,
+    /// Calls the chains that are parts of a base chain.
+    Parts,
     /// Accepts the packets that need no check, which are nearly all.
     Usual,
     /// Checks the packets from other interfaces. Connection tracking knows a flow by its addresses alone.
@@ -39,6 +43,8 @@ pub enum Stage {
     Verdict,
     /// Observes or redirects what was admitted.
     Admitted,
+    /// Handles the packets that no other rule has taken.
+    Otherwise,
 }
 
 /// A condition.
@@ -110,7 +116,7 @@ pub enum Action {
     Lookup(End, Family, String),
     /// Jump to the chain that the map has for the receiver. Continue if it has none.
     LookupReceiver(String),
-    /// A rule that does not decide about packets between Pods, in the language of `nft`.
+    /// A rule in the language of `nft`. In the table of policies, it does not decide about packets between Pods.
     Statement(String),
 }
 
@@ -137,6 +143,12 @@ impl Line {
 impl From<String> for Line {
     fn from(statement: String) -> Self {
         Self::new(Vec::new(), Action::Statement(statement))
+    }
+}
+
+impl From<&str> for Line {
+    fn from(statement: &str) -> Self {
+        statement.to_owned().into()
     }
 }
 

@@ -8,18 +8,19 @@ use ipnet::IpNet;
 use weft_layout::Mac;
 use weft_layout::rules::TableId;
 
+use super::rule::{Line, Stage};
 use super::{LOG_BURST, LOG_GROUP, TOTAL_LOG_BURST, is_denial};
 use crate::Protocol;
 
-/// The content of a table. `R` is the type of its rules, which `Display` writes in the language of `nft`.
+/// The content of a table.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Table<R> {
+pub struct Table {
     /// Its identity.
     pub id: &'static TableId,
     /// Its sets and maps by name.
     pub sets: BTreeMap<String, Set>,
-    /// The rules of its chains by name.
-    pub chains: BTreeMap<String, Vec<R>>,
+    /// The rules of its chains by name, in the order of their stages.
+    pub chains: BTreeMap<String, Vec<Line>>,
 }
 
 /// A set or a map.
@@ -131,7 +132,7 @@ impl Transaction {
     }
 }
 
-impl<R> Table<R> {
+impl Table {
     /// Creates a table without sets and chains.
     pub fn new(id: &'static TableId) -> Self {
         Self { id, sets: BTreeMap::new(), chains: BTreeMap::new() }
@@ -150,14 +151,19 @@ impl<R> Table<R> {
         }
     }
 
-    /// Returns the rules of a chain, and creates the chain if it is missing.
-    pub fn chain(&mut self, name: &str) -> &mut Vec<R> {
-        self.chains.entry(name.to_owned()).or_default()
+    /// Appends lines to their stages of a chain, and creates the chain if it is missing.
+    pub fn append(&mut self, chain: &str, lines: impl IntoIterator<Item: Into<Line>>) {
+        let chain = self.chains.entry(chain.to_owned()).or_default();
+        for line in lines.into_iter().map(Into::<Line>::into) {
+            chain.insert(chain.partition_point(|other| other.stage <= line.stage), line);
+        }
     }
 
-    /// Appends rules to a chain, and creates the chain if it is missing.
-    pub fn append(&mut self, chain: &str, rules: impl IntoIterator<Item: Into<R>>) {
-        self.chain(chain).extend(rules.into_iter().map(Into::into));
+    /// Appends lines to this stage of a chain. Without lines, no chain is created.
+    pub fn add(&mut self, chain: &str, stage: Stage, lines: impl IntoIterator<Item: Into<Line>>) {
+        for line in lines {
+            self.append(chain, [Line { stage, ..line.into() }]);
+        }
     }
 
     /// Adds the sets of another part of the table, and appends its rules.
@@ -165,24 +171,18 @@ impl<R> Table<R> {
         self.sets.extend(part.sets);
         part.chains.into_iter().for_each(|(chain, rules)| self.append(&chain, rules));
     }
-}
 
-impl Table<String> {
-    /// Lets each base chain call its [stages](weft_layout::rules::Hook::stages).
+    /// Lets each base chain call its [parts](weft_layout::rules::Hook::parts).
     #[must_use]
     pub fn linked(mut self) -> Self {
         for hook in self.id.hooks {
-            let stages = hook.stages.iter().filter(|stage| self.chains.contains_key(**stage));
-            let jumps: Vec<_> = stages.map(|stage| format!("jump {stage}")).collect();
-            if !jumps.is_empty() {
-                self.chain(hook.chain).splice(..0, jumps);
-            }
+            let parts = hook.parts.iter().filter(|part| self.chains.contains_key(**part));
+            let jumps: Vec<_> = parts.map(|part| format!("jump {part}")).collect();
+            self.add(hook.chain, Stage::Parts, jumps);
         }
         self
     }
-}
 
-impl<R: fmt::Display + PartialEq> Table<R> {
     /// Returns the transaction that turns `old` into this content. `None` means an unknown state of the kernel.
     ///
     /// A chain is rewritten if one of its rules changes, and loses its counters then.
@@ -216,7 +216,7 @@ impl<R: fmt::Display + PartialEq> Table<R> {
             if before.is_some_and(|rules| !rules.is_empty()) {
                 commands.push(Command::FlushChain(name.clone()));
             }
-            let add = |rule: &R| Command::AddRule(name.clone(), rule.to_string());
+            let add = |rule: &Line| Command::AddRule(name.clone(), rule.to_string());
             commands.extend(rules.iter().map(add));
         }
         // A chain cannot be deleted while a map leads to it.
@@ -235,9 +235,7 @@ impl<R: fmt::Display + PartialEq> Table<R> {
         commands.extend(unused.cloned().map(Command::DeleteSet));
         Transaction { table: self.id, commands }
     }
-}
 
-impl<R: From<String>> Table<R> {
     /// Lets each chain `drop_REASON` log some of its packets to [`LOG_GROUP`], with the reason as prefix.
     ///
     /// Denials have a limit for each source, so that a scan hides no other Pod's. A connection is logged once in 10 s, so that a
@@ -245,14 +243,14 @@ impl<R: From<String>> Table<R> {
     #[must_use]
     pub fn with_drop_log(mut self) -> Self {
         let limit = format!("limit rate 20/second burst {LOG_BURST} packets");
-        for (name, rules) in &mut self.chains {
+        for name in Vec::from_iter(self.chains.keys().cloned()) {
             let Some(reason) = name.strip_prefix("drop_") else { continue };
             let log = format!("log prefix \"{reason}\" group {LOG_GROUP}");
             if !is_denial(reason) {
-                rules.insert(0, format!("{limit} {log}").into());
+                self.add(&name, Stage::Log, [format!("{limit} {log}")]);
                 continue;
             }
-            for (ip, address) in [("ip6", "ipv6_addr"), ("ip", "ipv4_addr")] {
+            for (ip, address) in [("ip", "ipv4_addr"), ("ip6", "ipv6_addr")] {
                 let ends =
                     format!("{address} . inet_service . {address} . inet_service . inet_proto");
                 for (set, key) in [("logged", address), ("repeated", &ends)] {
@@ -269,7 +267,7 @@ impl<R: From<String>> Table<R> {
                 let rule = format!(
                     "{ends} != @repeated_{ip} {limits} {log} add @repeated_{ip} {{ {ends} }}"
                 );
-                rules.insert(0, rule.into());
+                self.add(&name, Stage::Log, [rule]);
             }
         }
         self

@@ -94,7 +94,7 @@ fn entry(address: IpAddr, is_pod: bool) -> Entry {
 }
 
 /// Returns the table for Pods in these ranges.
-fn table(ranges: &[IpNet]) -> Table<String> {
+fn table(ranges: &[IpNet]) -> Table {
     let mut table = Table::new(&FLOWS);
     for part in Part::ALL {
         let (set, kind, _) = part.layout();

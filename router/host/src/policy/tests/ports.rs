@@ -40,8 +40,7 @@ fn table_and_both_kinds_of_changes_agree() {
         // The elements of this set expire.
         let flush = "nft flush set bridge weft_ports probed";
         let list = || shell(&format!("{flush}; nft list table bridge weft_ports"));
-        let create =
-            |table: &Table<String>| nft(&table.transaction_from(None).to_string()).unwrap();
+        let create = |table: &Table| nft(&table.transaction_from(None).to_string()).unwrap();
         create(&ports(2));
         let expected = list();
         assert_eq!(expected.matches("\"wv2\"").count(), 7, "{expected}");

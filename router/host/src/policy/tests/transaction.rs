@@ -49,7 +49,7 @@ fn transactions_with_other_changes_are_left_to_nft() {
 }
 
 /// Returns a table of the policies' family with these elements in one set of each type.
-fn table(sets: &[(&str, &str, Elements)]) -> Table<String> {
+fn table(sets: &[(&str, &str, Elements)]) -> Table {
     let set = |(name, kind, elements): &(&str, &str, Elements)| {
         let elements = elements.iter().cloned().collect();
         ((*name).to_owned(), Set { kind: format!("type {kind}"), elements })

@@ -60,17 +60,17 @@ impl Builder {
         self.chains.contains_key(chain)
     }
 
-    /// Returns the base chains and stages of a table, with the chains and sets that they use.
-    pub(super) fn part(&self, id: &'static TableId) -> Option<Table<String>> {
+    /// Returns the base chains of a table and their parts, with the chains and sets that they use.
+    pub(super) fn part(&self, id: &'static TableId) -> Option<Table> {
         let mut table = Table::new(id);
-        let roots =
-            id.hooks.iter().flat_map(|hook| hook.stages.iter().copied().chain([hook.chain]));
+        let roots = id.hooks.iter().flat_map(|hook| hook.parts.iter().copied().chain([hook.chain]));
         let mut pending: Vec<&str> = roots.filter(|chain| self.has(chain)).collect();
         while let Some(chain) = pending.pop() {
             let rules = self.chains.get(chain).map_or(&[][..], Vec::as_slice);
-            if table.chains.insert(chain.to_owned(), rules.to_vec()).is_some() {
+            if table.chains.contains_key(chain) {
                 continue;
             }
+            table.append(chain, rules.iter().map(String::as_str));
             let mut words = rules.iter().flat_map(|rule| rule.split(' '));
             while let Some(word) = words.next() {
                 if ["jump", "goto"].contains(&word) {
