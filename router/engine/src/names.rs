@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use weft_api::dns::NAME_LABEL;
 use weft_crypto::PeerName;
-use weft_dns::{Member, Named, Port};
+use weft_dns::{Decision, Member, Named, Names, Port, Query};
 use weft_forwarding::Path;
 use weft_gossip::ipam::RingRoute;
 use weft_policy::{Isolation, Membership, Pod, Protocol};
@@ -29,6 +29,13 @@ impl Directory {
         let range =
             self.absent.range(..=address).next_back().filter(|(_, (end, _))| address <= *end);
         range.map_or(Presence::Alive, |(_, (_, presence))| *presence)
+    }
+
+    /// Answers a query with the addresses of living nodes. Without any, one whose node may only be restarting is better than none.
+    pub fn decide<Id: Ord + Clone>(&self, names: &Names<Id>, query: Query<'_>) -> Decision {
+        let among = |worst| names.decide(query, |it| self.presence(it) <= worst);
+        let found = among(Presence::Alive);
+        if found.is_empty() { among(Presence::Missing) } else { found }
     }
 }
 

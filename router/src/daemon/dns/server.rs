@@ -16,7 +16,6 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 use weft_api::diagnosis::Diagnosis;
 use weft_dns::{Decision, Query, failure};
-use weft_engine::Presence;
 use weft_layout::DNS_PORT;
 use weft_netio::udp::bind_by_source;
 use weft_server_limits::{Activity, DNS, Slots, accept};
@@ -343,17 +342,9 @@ impl Server {
         let (namespace, seed) = (namespace.as_deref(), u64::from_ne_bytes(random()));
         let query = Query { message, client, namespace, is_host, udp, seed };
         let names = lock(&self.shared.names);
-        let among = |is_wanted: &dyn Fn(IpAddr) -> bool| {
-            Some(names.decide(query, is_wanted)).filter(|it| !it.is_empty())
-        };
-        let found = prefers_local
-            .then(|| among(&|it| local.get(&it).is_some_and(|pod| !pod.is_unhealthy)))
-            .flatten();
-        let found = found.or_else(|| among(&|it| directory.presence(it) == Presence::Alive));
-        // A Pod whose node may only be restarting is better than none.
-        found.unwrap_or_else(|| {
-            names.decide(query, |it| directory.presence(it) <= Presence::Missing)
-        })
+        let is_local = |it: IpAddr| local.get(&it).is_some_and(|pod| !pod.is_unhealthy);
+        let found = prefers_local.then(|| names.decide(query, is_local));
+        found.filter(|it| !it.is_empty()).unwrap_or_else(|| directory.decide(&names, query))
     }
 
     /// Waits for the answer that a reply stands for.
