@@ -259,7 +259,7 @@ fn is_link_scoped(source: IpAddr) -> bool {
 ///
 /// A source address within the mesh's ranges must belong to that peer, and so must an announced one. Others need a
 /// right. So a compromised member cannot send packets from the addresses of others.
-pub(crate) fn admit(
+pub fn admit(
     bytes: &[u8],
     slot: Option<PeerSlot>,
     tables: &Tables,

@@ -37,7 +37,7 @@ const SOLICITED_NODE: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00, 0)
 /// Returns whether packets to a group go only to nodes with a Pod that joined it. Packets to other groups go to all
 /// connected nodes with Pods. Hosts need not report 224.0.0.0/24 (RFC 4541, section 2.1.2), and never report the group of all
 /// nodes. Solicited-node groups are not tracked either, because there would be one for each Pod.
-pub(crate) fn is_tracked(group: IpAddr) -> bool {
+pub fn is_tracked(group: IpAddr) -> bool {
     match group {
         IpAddr::V4(v4) => v4.is_multicast() && !v4.octets().starts_with(&[224, 0, 0]),
         IpAddr::V6(v6) => {

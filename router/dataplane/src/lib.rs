@@ -39,9 +39,10 @@ mod worker;
 
 pub use arp::ArpRequest;
 pub use arrivals::Arrivals;
-pub use classify::{Action, classify};
+pub use classify::{Action, admit, classify};
 pub use counters::{Counters, DropReason, Drops, PeerTraffic, Traffic, Upkeep};
 pub use ecn::ECN_BITS;
+pub use groups::is_tracked;
 pub use hop::{Hop, PeerSlot};
 pub use nd::Solicitation;
 pub use networks::{Expected, Gateways, NetworksSpec};

@@ -365,12 +365,12 @@ impl Tables {
     }
 
     /// Returns the peers that have Pods. They receive broadcast.
-    pub(crate) fn peers_with_pods(&self) -> impl Iterator<Item = &PeerPath> {
+    pub fn peers_with_pods(&self) -> impl Iterator<Item = &PeerPath> {
         self.with_pods.iter().filter_map(|slot| self.peer(*slot))
     }
 
     /// Returns the peers that have a Pod in a multicast group.
-    pub(crate) fn listeners(&self, group: IpAddr) -> impl Iterator<Item = &PeerPath> {
+    pub fn listeners(&self, group: IpAddr) -> impl Iterator<Item = &PeerPath> {
         let start = self.groups.partition_point(|(other, _)| *other < group);
         let from = self.groups.get(start..).unwrap_or_default().iter();
         let joined = from.take_while(move |(other, _)| *other == group).map(|(_, slot)| slot);
@@ -392,7 +392,7 @@ impl Tables {
     }
 
     /// Returns the nodes without a session that have a Pod in a multicast group.
-    pub(crate) fn awaited_listeners(&self, group: IpAddr) -> impl Iterator<Item = &PeerName> {
+    pub fn awaited_listeners(&self, group: IpAddr) -> impl Iterator<Item = &PeerName> {
         let start = self.awaited_groups.partition_point(|(other, _)| *other < group);
         let from = self.awaited_groups.get(start..).unwrap_or_default().iter();
         from.take_while(move |(other, _)| *other == group).map(|(_, name)| name)
