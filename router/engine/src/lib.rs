@@ -27,6 +27,10 @@
 //! A reply or a gossip message can depend on data that must be on disk first. The engine returns it only after the
 //! event loop has confirmed the corresponding [`Output::Save`].
 
+// The tests compile a file of the daemon, which uses this name.
+#[cfg(test)]
+extern crate self as weft_engine;
+
 mod calls;
 mod catch_up;
 mod confirm;

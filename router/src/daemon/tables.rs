@@ -1,4 +1,4 @@
-//! Creates the data plane's forwarding tables from the engine's state.
+//! Creates the data plane's forwarding tables from the engine's state. The engine's simulator compiles this file too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

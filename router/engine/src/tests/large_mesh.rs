@@ -6,6 +6,7 @@
 mod addresses;
 mod agreement;
 mod conditions;
+mod dataplane;
 mod ephemeral;
 mod failover;
 mod figures;

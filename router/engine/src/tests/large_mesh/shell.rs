@@ -1,9 +1,14 @@
 //! A stand-in for the daemon around an engine. It takes the engine's state only when the real event loop would, and the kernel
 //! follows a moment later.
 
+use std::sync::OnceLock;
+
 use weft_desired::host::HostState;
 use weft_desired::policy::PolicyState;
+use weft_dns::Names;
+use weft_policy::nft::Ruleset;
 
+use super::dataplane::DataPlane;
 use super::*;
 
 /// The state of the kernel, which outlasts a daemon.
@@ -19,10 +24,15 @@ pub(super) struct Kernel {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Published {
     pub(super) kernel: Kernel,
+    /// The table of policies for the kernel's rules. The first packet compiles it.
+    pub(super) ruleset: Arc<OnceLock<Ruleset>>,
     pub(super) tables: Arc<TablePlan>,
+    pub(super) data_plane: DataPlane,
     pub(super) directory: Arc<Directory>,
     /// The Pods that the DNS server knows; `None` while it delays negative answers.
     pub(super) names: Option<Arc<PolicyState>>,
+    /// The table of their names. The first query fills it.
+    pub(super) name_table: Arc<OnceLock<Names<usize>>>,
 }
 
 #[derive(Default)]
@@ -58,7 +68,10 @@ impl Shell {
                 Output::Policy { token, state }
                     if state.basis != Basis::Provisional || kernel.rules.is_none() =>
                 {
-                    kernel.rules = Some(state);
+                    let old = kernel.rules.replace(state.clone());
+                    if old.is_none_or(|it| it.cluster != state.cluster || it.ports != state.ports) {
+                        self.published.ruleset = Arc::default();
+                    }
                     engine.policy.handle_event(enforced(token));
                 }
                 Output::Host { token, state } => {
@@ -85,13 +98,19 @@ impl Shell {
         self.orders.extend(outputs.extract_if(.., |output| Self::is_order(output)));
         self.due = self.due.or((!self.orders.is_empty()).then_some(due));
         if has_new_tables {
-            published.tables = engine.table_plan().into();
+            let plan = engine.table_plan();
+            if plan != *published.tables {
+                (published.tables, published.data_plane) = (plan.into(), DataPlane::of(engine));
+            }
         }
         let members = engine.mesh.members_generation();
         if std::mem::replace(&mut self.members_read, members) != members || has_new_tables {
             published.directory = engine.directory().into();
         }
-        published.names = (!engine.keeps_rules()).then(|| engine.policy.state());
+        let names = (!engine.keeps_rules()).then(|| engine.policy.state());
+        if names.as_ref().map(Arc::as_ptr) != published.names.as_ref().map(Arc::as_ptr) {
+            (published.names, published.name_table) = (names, Arc::default());
+        }
         engine.take_ports().into_iter().for_each(|ports| published.kernel.ports = ports);
         engine.take_networks().into_iter().for_each(|routes| published.kernel.routes = routes);
         if has_new_tables || self.orders.len() > known {

@@ -5,6 +5,7 @@ use weft_api::states::PolicyVerdict;
 use weft_histories::world::{MACHINE, Network};
 use weft_histories::{Flow, Target};
 
+use super::packet::Packet;
 use super::*;
 
 impl Simulation {
@@ -49,7 +50,7 @@ impl Simulation {
     }
 
     fn question(&self, flow: Flow, model: &Model) -> Option<ExplainQuery> {
-        let [mut from, to] = self.ends(flow, model)?;
+        let (_, Packet { source: mut from, destination: to, .. }) = self.first_packet(flow)?;
         if model.has_alias(flow) {
             from = Network::Alias.address(MACHINE, flow.is_ipv6);
         }

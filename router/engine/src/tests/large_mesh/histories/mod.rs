@@ -1,13 +1,26 @@
 //! The random histories of `weft-histories`, in virtual time.
 //!
-//! [`steps`] calls the engines, and [`verdicts`] reads from their published state what packets and queries would meet. The
-//! kernel's own part is left to the lab: there are no kernel paths or bystanders, and the only damage is a flush of the rules while no daemon
+//! | module | content |
+//! |---|---|
+//! | `steps` | calls the engines |
+//! | `packet`, `journey` | the first packet of a flow; its way from host to host |
+//! | `rules`, `names` | run the product's table of policies, and its DNS answers |
+//! | `kernel` | imitates the bridge, routes and translations |
+//! | `verdicts`, `promises`, `pauses`, `explanations` | compare with the model |
+//!
+//! The rest of the kernel's part is left to the lab: there are no kernel paths or bystanders, and the only damage is a flush of the rules while no daemon
 //! runs. In a locked mesh, only the edge has limited rights. If Pods have both address families, the underlay has IPv4, IPv6, or
 //! both with an edge that lacks IPv6.
 
 mod explanations;
+mod journey;
+mod kernel;
+mod names;
+mod packet;
 mod pauses;
+mod promises;
 mod rare;
+mod rules;
 mod steps;
 mod times;
 mod verdicts;
@@ -16,7 +29,7 @@ use std::net::IpAddr;
 
 use weft_api::problem::Code;
 use weft_histories::world::{EDGE, HOSTS, Host, LOW_LIMIT};
-use weft_histories::{Change, Exemption, Failure, Fault, History, Model, PodId, Search, Step};
+use weft_histories::{Change, Exemption, Failure, Fault, History, Model, Pod, PodId, Search, Step};
 
 use super::shell::{Kernel, Published, Shell};
 use super::*;
@@ -50,6 +63,10 @@ struct Simulation {
     identities: BTreeMap<Host, u16>,
     /// The addresses of all Pods, including those that have ended. IPv4 comes first.
     addresses: BTreeMap<PodId, Vec<IpAddr>>,
+    /// The Pods that run.
+    pods: BTreeMap<PodId, Pod>,
+    /// The LAN of each host whose cable is plugged in.
+    lans: BTreeMap<Host, u8>,
     pauses: Option<pauses::Pauses>,
 }
 
@@ -59,8 +76,14 @@ fn simulate(history: &History) -> Result<Simulation, Failure> {
     history.mesh.services = false;
     let [low, high, ..] = history.mesh.salt.to_le_bytes();
     let mesh = LargeMesh::seeded(CONN_LIMIT, u16::from_le_bytes([low, high]));
-    let mut simulation =
-        Simulation { mesh, identities: BTreeMap::new(), addresses: BTreeMap::new(), pauses: None };
+    let mut simulation = Simulation {
+        mesh,
+        identities: BTreeMap::new(),
+        addresses: BTreeMap::new(),
+        pods: BTreeMap::new(),
+        lans: BTreeMap::new(),
+        pauses: None,
+    };
     simulation.found(&Model::new(history.mesh)).map_err(|(fault, detail)| Failure {
         steps: 0,
         fault,

@@ -31,7 +31,7 @@ impl Simulation {
         let Some(mut pauses) = self.pauses.take() else { return };
         let now = self.mesh.now;
         for (flow, since) in &mut pauses.failing_since {
-            *since = self.send_inside(*flow, &pauses.model).is_none().then(|| since.unwrap_or(now));
+            *since = self.follow(*flow).is_none().then(|| since.unwrap_or(now));
             let pause = since.map(|since| now.since(since)).filter(|pause| *pause > LONGEST_PAUSE);
             pauses.too_long.extend(pause.map(|pause| (*flow, pause)));
         }

@@ -85,6 +85,7 @@ impl Simulation {
                 self.call(pod(id).host, |engine, caller, now| {
                     engine.detach(caller, &query(&format!("p{id}")), now)
                 })?;
+                self.pods.remove(&id);
             }
             Step::Label(id, app) => {
                 self.label(id, pod(id), "app".to_owned(), Some(app.to_string()))?
@@ -261,6 +262,7 @@ impl Simulation {
         outside.groups.extend([false, true].map(|is_ipv6| group_of(id, is_ipv6)));
         outside.report_groups(engine, now);
         self.addresses.insert(id, reply.attachment.ips.iter().map(IpNet::addr).collect());
+        self.pods.insert(id, pod);
         Ok(())
     }
 
@@ -279,6 +281,7 @@ impl Simulation {
         self.node(host).is_alive = false;
         if end == End::PowerCut {
             self.node(host).shell = Some(Shell::default());
+            self.pods.retain(|_, pod| pod.host != host);
         }
         self.run(if end == End::Clean { 200 } else { 1000 });
     }
@@ -369,6 +372,8 @@ impl Simulation {
     fn report_network(&mut self, host: Host, model: &Model) {
         let (uplinks, lan) =
             (uplinks(host, model), lan_of(host).filter(|_| model.is_plugged(host)));
+        self.lans.remove(&host);
+        self.lans.extend(lan.map(|lan| (host, lan)));
         let own = || uplinks.iter().map(|it| IpNet::from(address_on(host - 1, *it).ip()));
         let lans =
             lan.into_iter().flat_map(|lan| [false, true].map(|it| prefix(Network::Lan(lan), it)));

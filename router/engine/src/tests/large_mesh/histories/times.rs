@@ -4,8 +4,9 @@ use weft_api::networks::{LanRoute, RoutesRequest};
 use weft_histories::world::{MACHINE, Network};
 use weft_histories::{End, Mesh, Name, Namespace, Pod, Step};
 
+use super::kernel::is_guarded;
+use super::names::resolve;
 use super::steps::prefix;
-use super::verdicts::{is_guarded, resolve};
 use super::*;
 
 const ROUTER: Pod = Pod {
