@@ -3,7 +3,7 @@
 use std::{thread, time::Duration};
 
 use ipnet::IpNet;
-use stateright::{Checker, Model, Property};
+use stateright::{Checker, HasDiscoveries, Model, Property};
 use weft_gossip::ipam::Init;
 
 use crate::{
@@ -145,8 +145,17 @@ impl Scenario {
 
     /// Visits all states.
     pub fn check(&self) -> Outcome {
+        self.visit(HasDiscoveries::All)
+    }
+
+    /// Visits the states until one violates this property.
+    pub fn find(&self, property: &'static str) -> Outcome {
+        self.visit(HasDiscoveries::AnyOf([property].into()))
+    }
+
+    fn visit(&self, end: HasDiscoveries) -> Outcome {
         let threads = thread::available_parallelism().map_or(2, usize::from);
-        let mut checker = self.clone().checker().threads(threads);
+        let mut checker = self.clone().checker().threads(threads).finish_when(end);
         if self.max_steps != usize::MAX {
             checker = checker.target_state_count(self.max_steps);
         }

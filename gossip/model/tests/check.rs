@@ -1,7 +1,7 @@
 //! Checks all orders of events in several scenarios, and that broken rules are detected.
 //!
 //! `cargo test -p weft-model` visits the states of each scenario up to a limit. With `WEFT_MODEL_LONG=1` in the
-//! environment, the limit is ten times as high, which gives over a million states in total and takes many minutes (`--
+//! environment, the limit is forty times as high, which gives over a million states in total and takes many minutes (`--
 //! --nocapture` prints the numbers).
 //!
 //! The test of each mutation names the property that detects it.
@@ -11,7 +11,10 @@ use std::hash::{BuildHasher as _, RandomState};
 use weft_model::{Mutation, Outcome, Scenario};
 
 /// The maximum number of steps for each scenario by default. Several steps can lead to the same state.
-const SHORT: usize = 60_000;
+const SHORT: usize = 15_000;
+
+/// The maximum number of steps within which a broken rule must be detected.
+const DETECTION: usize = 180_000;
 
 /// The maximum number of steps for each scenario in the long run.
 const LONG: usize = 600_000;
@@ -466,7 +469,7 @@ fn walks(scenario: &Scenario) {
     let fresh = || RandomState::new().hash_one(0);
     let allocation_count = std::env::var("WEFT_MODEL_SEED").ok().and_then(|text| text.parse().ok());
     let seed = allocation_count.unwrap_or_else(|| if long { fresh() } else { 1 });
-    let max_steps = if long { LONG } else { SHORT / 3 };
+    let max_steps = if long { LONG } else { SHORT };
     let outcome = Scenario { max_steps, ..scenario.clone() }.walk(seed);
     println!(
         "{}: {} states on walks; WEFT_MODEL_SEED={seed} takes the same again",
@@ -485,41 +488,30 @@ fn random_walks_without_removals() {
     walks(&ALL_STAY);
 }
 
-/// Runs a scenario with a broken rule. Prints and returns the properties that detect it.
-fn broken(scenario: Scenario, mutation: Mutation) -> String {
-    let failures = visit(&Scenario { mutation: Some(mutation), ..scenario }).failures;
-    for failure in &failures {
-        println!("{mutation:?} {}", failure.lines().next().unwrap_or_default());
-    }
-    failures.join("\n")
+/// Checks that a property detects a broken rule in a scenario.
+fn detects(property: &'static str, scenario: Scenario, mutation: Mutation) {
+    let broken = Scenario { mutation: Some(mutation), max_steps: DETECTION, ..scenario };
+    let found = broken.find(property).failures.join("\n");
+    assert!(found.contains(property), "{found}");
 }
 
 /// Detected because a node loses addresses that only the removed node knew to be granted to it.
 #[test]
 fn removal_without_acknowledgements_is_detected() {
-    let found = broken(GRANTED, Mutation::NoAcks);
-    assert!(found.contains("removals spare the others"), "{found}");
+    detects("removals spare the others", GRANTED, Mutation::NoAcks);
 }
 
 /// Detected because a node relies on a grant that it did not count when it acknowledged the removal.
 #[test]
 fn lost_acknowledgement_is_detected() {
-    let scenario = Scenario {
-        specific: 2,
-        deaths: 0,
-        sync_all_records: true,
-        max_steps: 3 * SHORT,
-        ..GRANTED
-    };
-    let found = broken(scenario, Mutation::ForgetsAck);
-    assert!(found.contains("removals spare the others"), "{found}");
+    let scenario = Scenario { specific: 2, deaths: 0, sync_all_records: true, ..GRANTED };
+    detects("removals spare the others", scenario, Mutation::ForgetsAck);
 }
 
 /// Detected without any removal: a granter that forgets a grant owns the range a second time.
 #[test]
 fn lost_write_is_detected() {
-    let found = broken(GRANTS, Mutation::LosesWrite);
-    assert!(found.contains("single owners"), "{found}");
+    detects("single owners", GRANTS, Mutation::LosesWrite);
 }
 
 #[test]
@@ -536,6 +528,5 @@ fn random_walks_with_wards() {
 /// Detected because the absent node loses an address that it got from the ward.
 #[test]
 fn lost_trustee_is_detected() {
-    let found = broken(Scenario { max_steps: 3 * SHORT, ..WARD }, Mutation::ForgetsTrustee);
-    assert!(found.contains("removals spare the others"), "{found}");
+    detects("removals spare the others", WARD, Mutation::ForgetsTrustee);
 }

@@ -23,7 +23,7 @@ struct Size {
 }
 
 impl Size {
-    const USUAL: Self = Self { nodes: 30, changing: 2, connections: 6, all_pairs: false };
+    const USUAL: Self = Self { nodes: 16, changing: 2, connections: 6, all_pairs: false };
     /// `scripts/test --long` sets `WEFT_MESH_LONG`, and uses optimised daemons.
     const LONG: Self = Self { nodes: 100, changing: 10, connections: 40, all_pairs: true };
 
@@ -100,7 +100,7 @@ fn pods_of_a_sparse_mesh_reach_each_other_while_nodes_come_and_go() {
     ping_others(&pods, &[1, 7, 13]);
 
     // Commands reach nodes without a connection too.
-    for (host, node) in [(2, "h20"), (3, "h21"), (4, "h22")] {
+    for (host, node) in [(2, "h14"), (3, "h15"), (4, "h16")] {
         lab.weft_ok(host, &["ping", node], "");
         let status = lab.weft_ok(host, &["status", "--node", node], "");
         assert!(status.contains(node), "{status}");

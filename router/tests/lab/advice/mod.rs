@@ -13,10 +13,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use mesh::Mesh;
 use table::{Mode, Row, Stage};
 
-/// Defines the tests of the table's files.
+/// Defines the tests of the table's files. The lock has little to do with the rows after the semicolon, so only
+/// `scripts/test --long` repeats those in a locked mesh.
 macro_rules! files {
-    ($($file:ident),*) => {
-        const FILES: &[&str] = &[$(stringify!($file)),*];
+    ($($file:ident),*; $($plain:ident),*) => {
+        const FILES: &[&str] = &[$(stringify!($file),)* $(stringify!($plain)),*];
 
         $(mod $file {
             #[test]
@@ -29,10 +30,23 @@ macro_rules! files {
                 super::play_file(stringify!($file), super::Mode::Locked);
             }
         })*
+
+        $(mod $plain {
+            #[test]
+            fn advice_works_in_an_open_mesh() {
+                super::play_file(stringify!($plain), super::Mode::Open);
+            }
+
+            #[test]
+            #[ignore = "run by scripts/test --long"]
+            fn advice_also_works_in_a_locked_mesh() {
+                super::play_file(stringify!($plain), super::Mode::Locked);
+            }
+        })*
     };
 }
 
-files!(commands, connections, host, members, networks, pods, policies, ring, start);
+files!(commands, connections, members, networks, policies, ring, start; host, pods);
 
 /// The files whose rows need programs that a machine may lack. They have no slow rows.
 const OPTIONAL_FILES: [&str; 2] = ["clocks", "kubernetes"];

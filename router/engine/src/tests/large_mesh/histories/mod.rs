@@ -242,20 +242,15 @@ fn assert_hold(seeds: impl IntoIterator<Item = u64>) {
     assert_eq!(Search { seeds, steps: 30, jobs: 1, shortening: 30 }.run(play).len(), 0);
 }
 
-// A seed takes up to a second of a CPU, and beside the tests of whole hosts five times as long. All would not fit into one time limit.
 #[test]
 fn fixed_histories_hold() {
     assert_hold((0..30).chain(RARE_SEEDS));
 }
 
 #[test]
+#[ignore = "run by scripts/test --long"]
 fn seeds_from_30_hold() {
-    assert_hold(30..65);
-}
-
-#[test]
-fn seeds_from_65_hold() {
-    assert_hold(65..100);
+    assert_hold(30..100);
 }
 
 #[test]
