@@ -274,6 +274,15 @@ fn limited_member_sees_and_reports_only_its_namespaces() {
 }
 
 #[test]
+fn namespace_without_answered_connections_gets_advice_instead_of_policies() {
+    let mut mesh = Mesh::new();
+    mesh.connect(WEB, DB, 80, Unanswered);
+    let mut advice = |namespace| mesh.survey().suggest(namespace).unwrap_err().to_string();
+    assert!(advice("shop").contains("use the application first"));
+    assert!(advice("shpo").contains("name one that has Pods: shop"));
+}
+
+#[test]
 fn suggestion_names_what_it_cannot_express_and_quotes_labels() {
     let mut mesh = Mesh::new();
     for from in [

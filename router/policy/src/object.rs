@@ -318,6 +318,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn block_treats_an_alias_like_the_addresses_of_its_host() {
+        let admits = |cidr: &str, except: &[&str]| {
+            let except = except.iter().map(|hole| hole.parse().unwrap()).collect();
+            let mut block = IpBlock::new(cidr.parse().unwrap(), except);
+            block.add_alias([10, 32, 0, 1].into(), &[[192, 168, 1, 5].into()]);
+            [1, 2].map(|last| block.contains([10, 32, 0, last].into()))
+        };
+        assert_eq!(admits("192.168.1.0/24", &[]), [true, false]);
+        assert_eq!(admits("192.168.2.0/24", &[]), [false, false]);
+        assert_eq!(admits("192.168.1.0/24", &["192.168.1.4/30"]), [false, false]);
+        assert_eq!(admits("0.0.0.0/0", &["192.168.1.0/24"]), [false, true]);
+        assert_eq!(admits("10.0.0.0/8", &[]), [true, true]);
+    }
+
+    #[test]
     fn link_local_address_follows_from_the_mac_address() {
         let address = link_local([0x0a, 0x58, 0x0a, 0x20, 0, 1]);
         assert_eq!(address.to_string(), "fe80::858:aff:fe20:1");

@@ -273,3 +273,27 @@ impl Tiers {
         nodes.matches(self.host_of(node).map_or(&Labels::new(), |host| &host.labels))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Cluster, Connection, Endpoint, Family, Object, Protocol, Traffic};
+
+    #[test]
+    fn unreadable_policy_denies_both_directions() {
+        let pod = "{apiVersion: v1, kind: Pod, metadata: {name: db}, status: {podIP: 10.32.0.2}}";
+        let mut cluster = Cluster::default();
+        cluster.add(crate::parse("test", pod).unwrap().objects).unwrap();
+        let verdicts = |cluster: &Cluster| {
+            let (pod, other) =
+                (Endpoint::Pod(&cluster.pods[0]), Endpoint::Address([192, 0, 2, 1].into()));
+            let traffic = Traffic::Port(Protocol::Tcp, 80);
+            [(pod, other), (other, pod)].map(|(from, to)| {
+                cluster.evaluate(&Connection::new(from, to, Family::V4, traffic)).is_allowed()
+            })
+        };
+        assert_eq!(verdicts(&cluster), [true; 2]);
+        cluster.add([Object::ClusterNetworkPolicy(TierPolicy::closed("damaged"))]).unwrap();
+        assert_eq!(verdicts(&cluster), [false; 2]);
+    }
+}

@@ -108,6 +108,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_warnings_and_headings_get_colours() {
+        let expected = "\x1b[1mNODE STATE\x1b[0m\nh1 own\n\x1b[31m! down\x1b[0m\n";
+        assert_eq!(coloured("NODE STATE\nh1 own\n! down\n"), expected);
+    }
+
+    #[test]
     fn name_consists_of_short_form_and_nickname() {
         assert_eq!(name(example::H1, "h1"), "a1b2c3d4e5(h1)");
         assert_eq!(name(example::H1, ""), "a1b2c3d4e5");

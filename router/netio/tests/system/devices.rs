@@ -15,6 +15,23 @@ use weft_netio::udp::{bind_by_source, bind_group};
 use weft_netio::wait::{Waker, readable};
 
 #[test]
+#[ignore = "needs root and ethtool"]
+fn checksum_offload_is_turned_off() {
+    fresh_netns()
+        .run(|| {
+            ip("link add one type veth peer name other");
+            weft_netio::checksum::compute_in_software("one").unwrap();
+            let offloads = |name| {
+                let features = Command::new("ethtool").args(["-k", name]).output().unwrap().stdout;
+                String::from_utf8_lossy(&features).contains("tx-checksumming: on")
+            };
+            assert_eq!(["one", "other"].map(offloads), [false, true]);
+            assert!(weft_netio::checksum::compute_in_software("missing").is_err());
+        })
+        .unwrap();
+}
+
+#[test]
 #[ignore = "needs root"]
 fn tap_transfers_frames_in_both_directions() {
     fresh_netns()

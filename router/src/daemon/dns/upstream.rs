@@ -204,3 +204,24 @@ pub(super) async fn exchange_tcp(mut stream: TcpStream, query: &[u8]) -> io::Res
     stream.read_exact(&mut answer).await?;
     if is_answer(&answer, query) { Ok(answer) } else { Err(io::ErrorKind::InvalidData.into()) }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn answer_over_tcp_must_belong_to_the_query() {
+        let message = |id, flags| [0, id, flags, 0, 0, 1, 0, 0, 0, 0, 0, 0, 1, b'a', 0, 0, 1, 0, 1];
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        for (id, is_accepted) in [(7, true), (8, false)] {
+            let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            let (mut server, _) = listener.accept().await.unwrap();
+            let (query, answer) = (message(7, 0), message(id, 0x80));
+            server.write_all(&[&[0, 19][..], &answer].concat()).await.unwrap();
+            assert_eq!(exchange_tcp(client, &query).await.ok(), is_accepted.then(|| answer.into()));
+            let mut received = Vec::new();
+            server.read_to_end(&mut received).await.unwrap();
+            assert_eq!(received, [&[0, 19][..], &query].concat());
+        }
+    }
+}
