@@ -137,7 +137,7 @@ pub enum AllocateError {
         holder: String,
     },
     /// The requested address belongs to another node, which keeps it for a Pod in a namespace that this node may not use.
-    #[error("{ip} is kept for a Pod on node {}, in a namespace that this node may not use: request another address, or add the namespace to its list with `weft member set NODE --namespaces LIST --secret-file FILE`", owner.short())]
+    #[error("{ip} is kept for a Pod on node {}, in a namespace that this node may not use: request another address, or in a locked mesh add the namespace to its list with `weft member set NODE --namespaces LIST --secret-file FILE`", owner.short())]
     Kept {
         /// The address.
         ip: IpAddr,

@@ -38,20 +38,27 @@ impl Node {
     /// present prefixes too.
     pub fn network_command(&self, node: PeerName, prefix: IpNet) -> String {
         let present = self.rights_of(node).into_iter().flat_map(|rights| &rights.networks);
-        let all: Vec<_> = present.chain([&prefix]).map(IpNet::to_string).collect();
-        self.rights_command(node, "networks", &all)
+        let all = Vec::from_iter(present.chain([&prefix]).map(IpNet::to_string)).join(",");
+        self.signed_command(&format!("weft member set {} --networks {all}", node.short()))
     }
 
-    /// Returns the same for one more namespace.
-    pub fn namespace_command(&self, node: PeerName, namespace: &str) -> String {
-        let present = self.rights_of(node).and_then(|rights| rights.namespaces.as_ref());
+    /// Returns the fix that lets a node use one more namespace. Only a locked mesh can change a member's rights.
+    pub fn namespace_fix(&self, node: PeerName, namespace: &str) -> Fix {
+        let rights = self.rights_of(node);
+        let present = rights.and_then(|rights| rights.namespaces.as_ref());
         let all = present.into_iter().flatten().map(String::as_str).chain([namespace]);
-        self.rights_command(node, "namespaces", &Vec::from_iter(all.map(plain_namespace)))
-    }
-
-    fn rights_command(&self, node: PeerName, option: &str, list: &[String]) -> String {
-        let (node, list) = (node.short(), list.join(","));
-        self.signed_command(&format!("weft member set {node} --{option} {list}"))
+        let mut options =
+            format!("--namespaces {}", Vec::from_iter(all.map(plain_namespace)).join(","));
+        if self.trust().is_locked() {
+            let set = self.signed_command(&format!("weft member set {} {options}", node.short()));
+            return Fix::with("add that namespace", &set);
+        }
+        if rights.is_some_and(|rights| rights.outside_sources) {
+            options += " --outside-sources";
+        }
+        Fix::manual(format!(
+            "reset that node, and join it again with a token from `weft token new {options}`"
+        ))
     }
 }
 

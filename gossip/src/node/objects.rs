@@ -8,7 +8,7 @@ use std::{
 
 use ipnet::IpNet;
 use weft_crypto::{PeerName, Rights};
-use weft_diagnosis::{Diagnosis, Fix, few};
+use weft_diagnosis::{Diagnosis, few};
 
 use super::{Node, cache::is_cached, saved::decode_peer_records};
 use crate::{
@@ -224,8 +224,8 @@ impl Node {
                 "{label} has a Pod in the namespace \"{namespace}\", which it may not use, so the policies and names \
                  of other nodes ignore that Pod"
             );
-            let allow = Fix::run([&self.namespace_command(node, namespace)]);
-            Diagnosis::new(cause).fix(allow.only_if("it belongs there"))
+            let allow = self.namespace_fix(node, namespace);
+            Diagnosis::new(cause).fix(allow.only_if("the Pod belongs there"))
         })
     }
 

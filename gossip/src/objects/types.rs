@@ -163,8 +163,8 @@ pub enum ObjectError {
     NoRoom,
     /// This node has no right to write objects.
     #[error(
-        "this node may not write policies: repeat the command with --secret-file FILE, or give the node the right with \
-         `weft member set NODE --policies on --secret-file FILE`"
+        "this node may not write policies: repeat the command with --secret-file FILE, or in a locked mesh give \
+         the node the right with `weft member set NODE --policies on --secret-file FILE`"
     )]
     NoRight,
     /// The statements of the authority would leave too little room for revocations.

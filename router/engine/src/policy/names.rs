@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use weft_api::diagnosis::{Diagnosis, Fix};
+use weft_api::diagnosis::Diagnosis;
 use weft_api::dns::NAME_LABEL;
 use weft_crypto::Rights;
 use weft_gossip::Node;
@@ -26,7 +26,7 @@ pub(super) fn refusal(node: &Node, network: &str) -> Option<Diagnosis> {
         Diagnosis::new(format!(
             "this node may not join the network {network}, which belongs to the namespace {namespace}"
         ))
-        .fix(Fix::with("add that namespace", &node.namespace_command(node.name(), &namespace)))
+        .fix(node.namespace_fix(node.name(), &namespace))
     })
 }
 

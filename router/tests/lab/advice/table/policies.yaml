@@ -1,4 +1,4 @@
-# Policies, and the rights of members. All nodes of an open mesh have all rights.
+# Policies, and the rights of members. In an open mesh, only nodes that joined with a token lack rights.
 
 - code: forbidden-namespace
   only: locked
@@ -8,6 +8,20 @@
   follow: [{run: 1}]
   then: weft dns list | grep a.shop && weft dns list | grep b.billing
   tidy: on 2 'unpod a; unpod b'
+
+- code: forbidden-namespace
+  only: open
+  host: 1
+  provoke: |
+    on 3 "configure secret-file=; serve weft join $(token 1 --namespaces shop --outside-sources); healthy 3"
+    on 3 pod b --namespace billing
+  follow:
+    - says: and join it again with a token from
+      run: 1
+      do: on 3 "unpod b; stop; weft reset --force; serve $OUTPUT; pod b --namespace billing; pod a --namespace shop"
+  then: |
+    weft dns list | grep a.shop && weft dns list | grep b.billing
+    weft member list --json | jq -e 'all(.outside_sources)'
 
 - text: this node may not join the network
   only: locked
