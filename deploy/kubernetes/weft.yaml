@@ -163,7 +163,7 @@ spec:
         seLinuxOptions: {type: spc_t}
       containers:
       - name: weft
-        image: weft:0.4.0
+        image: weft:0.5.0
         imagePullPolicy: IfNotPresent
         # The keys of the ConfigMap are mounted as files. With environment variables, the kubelet could not restart the
         # daemon while the API server is unreachable.
@@ -231,7 +231,7 @@ spec:
         - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
       # Waits until this Pod's daemon serves the node, and then installs the CNI plugins and the conflist for the runtime.
       - name: cni
-        image: weft:0.4.0
+        image: weft:0.5.0
         imagePullPolicy: IfNotPresent
         command:
         - /bin/sh

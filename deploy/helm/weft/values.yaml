@@ -1,5 +1,5 @@
 # The image of all containers. None is published yet: see docs/kubernetes.md.
-image: weft:0.4.0
+image: weft:0.5.0
 imagePullSecrets: []
 # The name of the Secret that contains the secret of the mesh under the key `secret`.
 secretName: weft
