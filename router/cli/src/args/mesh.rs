@@ -50,7 +50,7 @@ pub(crate) enum SecretCommand {
     /// Print a new secret
     ///
     /// Save it in a file that only root can read, and copy that file to every node: `umask 077;
-    /// weft secret new > /etc/weft/secret`.
+    /// test -s /etc/weft/secret || weft secret new > /etc/weft/secret`.
     New,
     /// Make the daemon read its secret file again
     ///
