@@ -245,15 +245,19 @@ fn running_daemon(daemon: &Result<Daemon, ClientError>, host: &HostSettings) -> 
     }
 }
 
-/// Returns another node, from which the secret can be copied.
+/// Returns another node, from which the secret can be copied. One that has joined with a token lacks it.
 fn member(config: Option<&Config>, running: Option<&Daemon>) -> Option<String> {
     let connections = running.iter().flat_map(|daemon| &daemon.connections);
     let is_direct = |row: &&Connection| {
         row.state == ConnectionState::Established && row.path == Some(PathKind::Direct)
     };
-    let mut connected = connections.filter(is_direct);
+    let members = running.iter().flat_map(|daemon| &daemon.membership.members);
+    let by_token: BTreeSet<_> =
+        members.filter(|it| it.token.is_some()).map(|it| &it.peer).collect();
+    let has_secret = |row: &&Connection| row.peer.as_ref().is_some_and(|it| !by_token.contains(it));
+    let mut connected = connections.filter(is_direct).filter(has_secret);
     let address = connected.find_map(|row| row.address.parse::<SocketAddr>().ok());
-    let peer = || Some(config?.peers.first()?.host.clone());
+    let peer = || Some(config.filter(|_| by_token.is_empty())?.peers.first()?.host.clone());
     address.map(|address| address.ip().to_string()).or_else(peer)
 }
 
@@ -300,7 +304,10 @@ fn secret(
     // scp needs brackets around an IPv6 address.
     let member =
         member.map(|it| if it.contains(':') { format!("'[{it}]'") } else { it.to_owned() });
+    let restore = || Fix::manual("restore the file from your copy of the secret");
     let copy = member.map(|member| Fix::run([&format!("scp {member}:{quoted} {quoted}")]));
+    let is_in_use = running.is_some_and(|daemon| daemon.status.router.connections.established > 0);
+    let copy = copy.or_else(|| is_in_use.then(restore));
     let (secrets, warning) = match read_secrets(file) {
         Ok(read) => read,
         Err(why) => {
@@ -313,11 +320,11 @@ fn secret(
             return Check::fail(NAME, diagnosis.fix(copy.unwrap_or(create)));
         }
     };
-    if let Some(Daemon { membership, status, .. }) = running {
+    if let Some(Daemon { membership, .. }) = running {
         let ours: BTreeSet<_> = secrets.iter().map(|it| it.authority().key().to_string()).collect();
         let used: BTreeSet<_> = membership.authorities.iter().cloned().collect();
         // Only a connection shows that the daemon's secret is that of the mesh. Without one, the file may be right.
-        if ours.is_disjoint(&used) && status.router.connections.established > 0 {
+        if ours.is_disjoint(&used) && is_in_use {
             let cause = format!(
                 "{name} has another secret than the daemon, so this node cannot connect after a restart"
             );

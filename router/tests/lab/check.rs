@@ -218,6 +218,25 @@ fn check_advises_a_reload_after_the_right_secret_was_copied() {
     host.lab.await_mesh(PATIENCE);
 }
 
+#[test]
+fn overwritten_secret_is_not_sought_on_a_host_that_joined_with_a_token() {
+    let host = CheckedHost::new(Lab::up("overwritten", 2));
+    let (lab, secret) = (&host.lab, host.lab.dir().join("secret").display().to_string());
+    lab.launch(1, &["--ipalloc-init", "founder"]);
+    let line = lab.weft_ok(1, &["token", "new", "--address", &lab.address(1)], "");
+    lab.launch(2, &["--join", line.split_whitespace().last().expect("a token")]);
+    lab.await_mesh(PATIENCE);
+    for damage in ["weft secret new >", ": >"] {
+        host.shell(&format!("{damage} {secret}"));
+        let problems = host.problems(&[]);
+        let found = problems.iter().find(|it| it["name"] == "secret").expect("a finding");
+        let text = found.to_string();
+        assert!(text.contains("restore the file") && !text.contains("scp"), "{text}");
+    }
+    let refusal = lab.weft(2, &["secret", "reload"]).stderr;
+    assert!(refusal.contains("a member without the secret"), "{refusal}");
+}
+
 /// A stand-in for `nft` refuses what the kernel of WSL2 lacks.
 #[test]
 fn check_and_demo_name_the_option_that_the_kernel_lacks() {

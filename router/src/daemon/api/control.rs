@@ -230,10 +230,15 @@ fn targets(peers: &[String], default_port: u16) -> Result<BTreeSet<String>, ApiE
 }
 
 async fn reload_secrets(State(commands): State<CommandSender>) -> ApiResult<SecretsReply> {
-    let Json(file) = commands.read(|node| node.secret_file.clone()).await?;
-    let from_env = "the secret came from WEFT_SECRET, which cannot be read again: restart weft \
-                    with --secret-file";
-    let file = file.ok_or_else(|| invalid(from_env.to_owned()))?;
+    let Json((file, knows_secret)) =
+        commands.read(|node| (node.secret_file.clone(), node.knows_secret)).await?;
+    let why = if knows_secret {
+        "the secret came from WEFT_SECRET, which cannot be read again: restart weft with --secret-file"
+    } else {
+        "this node is a member without the secret, so it cannot follow a change of it: restore the previous \
+         secret on the other hosts, or reset this node and join with a new token"
+    };
+    let file = file.ok_or_else(|| invalid(why.to_owned()))?;
     let name = file.display().to_string();
     // Reading the file may block, for example on a network file system.
     let read = tokio::task::spawn_blocking(move || read_secrets(&file)).await;
