@@ -373,13 +373,17 @@ impl Docker {
     }
 
     /// Removes a network. Its running containers lose it, and so can be stopped without the driver.
-    /// Returns the paths of their network namespaces.
-    pub(crate) async fn remove_network(&self, network: &Network) -> Outcome<Vec<PathBuf>> {
+    /// Returns their names, and the paths of their network namespaces.
+    pub(crate) async fn remove_network(
+        &self,
+        network: &Network,
+    ) -> Outcome<Vec<(String, PathBuf)>> {
         let (path, mut sandboxes) = (format!("/networks/{}", network.id), Vec::new());
         for endpoint in self.network(&network.id).await?.containers.into_values() {
             // The endpoint may have outlived its container.
             let details = self.inspect(&endpoint.name).await;
-            sandboxes.extend(details.map(|it| it.network_settings.sandbox_key));
+            sandboxes
+                .extend(details.map(|it| (endpoint.name.clone(), it.network_settings.sandbox_key)));
             let body = json!({"Container": endpoint.name, "Force": true}).to_string();
             self.send_with(Method::POST, &format!("{path}/disconnect"), body).await?;
         }

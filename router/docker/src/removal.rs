@@ -9,12 +9,12 @@ use crate::{Docker, Outcome, refuse, socket_path};
 /// The time after which the removal fails. A container that hangs keeps its lock for ever.
 const TIME_LIMIT: std::time::Duration = std::time::Duration::from_secs(120);
 
-/// Disconnects all containers from Weft's networks, and removes these. Returns their names, each with the network
-/// namespaces of its containers. No daemon may run, because this answers Docker's calls at its socket.
+/// Disconnects all containers from Weft's networks, and removes these. Returns their names, each with the names and
+/// network namespaces of its containers. No daemon may run, because this answers Docker's calls at its socket.
 ///
 /// # Errors
 /// The socket cannot be created, or Docker has refused.
-pub async fn remove_networks(control: &Path) -> Outcome<Vec<(String, Vec<PathBuf>)>> {
+pub async fn remove_networks(control: &Path) -> Outcome<Vec<(String, Vec<(String, PathBuf)>)>> {
     let docker = Docker::from_env();
     if !docker.is_running() {
         return Ok(Vec::new());

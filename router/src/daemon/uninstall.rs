@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use weft_api::diagnosis::few;
 use weft_config::Config;
 use weft_netio::netns::Netns;
 
@@ -32,10 +33,16 @@ pub async fn uninstall(
         networks.map_err(|error| format!("cannot remove Weft's networks from Docker: {error}"))?;
     for (name, sandboxes) in networks {
         // A container may have ended meanwhile.
-        for namespace in sandboxes.iter().flat_map(|path| Netns::open(path)) {
+        for namespace in sandboxes.iter().flat_map(|(_, path)| Netns::open(path)) {
             let _ = namespace.run(weft_host::sandbox::remove_tables);
         }
-        removed.push(format!("the network {name} of Docker"));
+        removed.push(match few(sandboxes.iter().map(|(container, _)| container)).as_str() {
+            "" => format!("the network {name} of Docker"),
+            containers => format!(
+                "the network {name} of Docker, and disconnected {containers}: to connect a container again, \
+                 recreate it, in Compose with --force-recreate"
+            ),
+        });
     }
     if let Some((store, data_dir)) = store.zip(data_dir) {
         let had_node = Store::has_identity(data_dir);

@@ -104,7 +104,10 @@ fn manual_lists_all_changes_and_a_purge_undoes_them() {
     });
 
     // A daemon that is killed cleans up nothing.
-    machines.sh(1, "systemctl kill -s KILL weft; systemctl stop weft; apt-get purge --yes weft");
+    let said = machines
+        .sh(1, "systemctl kill -s KILL weft; systemctl stop weft; apt-get purge --yes weft");
+    let line = said.lines().find(|it| it.contains("network weft of Docker")).unwrap_or_default();
+    assert!(line.contains("both") && line.contains("recreate it"), "{said}");
     let after = state(&machines);
     assert!(after == before, "left: {:#?}, lost: {:#?}", &after - &before, &before - &after);
     machines.sh(1, "timeout 20 docker rm -f $(docker ps -q)");
