@@ -42,7 +42,7 @@ pub async fn enrol(config: &Config, token: &JoinToken) -> Result<(), LaunchError
         if saved.is_some() || store.recover()?.1.saved.contains_key(&Kind::Gossip) {
             let dir = dir.display();
             let cause = format!("this host is already a member of a mesh, with its state in {dir}");
-            let fix = "run `systemctl start weft`; to join with the token instead, run \
+            let fix = "run `systemctl enable --now weft`; to join with the token instead, run \
                        `weft reset` first";
             return Err(Diagnosis::new(cause).advise(fix).into());
         }

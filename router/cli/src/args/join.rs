@@ -9,8 +9,8 @@ use clap::Args;
 ///
 /// Redeems the token, enables and starts the service, and waits until the node is ready. The service
 /// takes its settings from /etc/weft/weft.toml. There, the command disables secret-file and join, and
-/// sets peers if they are not set. If the token is refused, nothing is changed. On a host that has
-/// joined already, the command succeeds and changes nothing.
+/// sets peers if they are not set. If the token is refused, nothing is changed. On a host that
+/// already runs as a member, the command succeeds and changes nothing.
 ///
 /// The daemon runs in the foreground instead, as with `weft launch --join`, if the host has no systemd
 /// service weft, or if flags or environment variables of `weft launch` are given.

@@ -144,7 +144,11 @@ async fn over_udp(endpoint: &endpoint::Endpoint, peer: &str) -> Result<Connectio
             Err(error) => last = error,
         }
     }
-    Err(last.to_string())
+    // The caller gives the advice.
+    Err(match last {
+        HandshakeError::TimedOut => "no answer over UDP".to_owned(),
+        last => last.to_string(),
+    })
 }
 
 /// The parts that a dial over TCP needs.

@@ -194,13 +194,13 @@
   command: *join
   follow: [{run: 1, shows: ready}, {run: 2}, {run: 3}]
 
-- text: run `systemctl start weft`; to join
+- text: run `systemctl enable --now weft`; to join
   slow: true
   stage: bare
   host: 1
-  provoke: boot oldest; weft join $(token 2); systemctl stop weft
+  provoke: boot oldest; weft join $(token 2); systemctl disable --now weft
   command: *join
-  follow: [{run: 1, do: healthy; systemctl stop weft}, {says: with the token instead, run: 2}]
+  follow: [{run: 1, do: healthy; systemctl is-enabled weft; systemctl stop weft}, {says: with the token instead, run: 2}]
 
 # Only the newer Debian has `systemctl edit --stdin`.
 - text: the systemd unit does not let the daemon write to
