@@ -103,7 +103,9 @@ fn unit_reloads_good_settings_survives_bad_ones_and_keeps_the_error_of_a_start()
         systemctl reload weft
         says 0 renamed weft status --socket /run/weft/other.sock
         with ''
+        hostname newname
         systemctl reload weft
+        says 0 'newname (' weft status
         weft wait --nodes 2
         test -S /run/weft/weft-docker.sock
         [ "$(processes)" = "$before" ]
