@@ -58,10 +58,11 @@ fn everything_that_a_release_offered_is_still_served() {
     let mut survey = Survey::new(&lab, snapshots.values().flatten().cloned().collect());
     chart::survey(&mut survey);
     steady::start(&mut survey);
+    // A setting without an example fails here, long before its release.
+    let options = commands::options(&lab);
+    let offered = [commands::offered(&options), settings::offered(&options)].concat();
     if is_release {
-        let options = commands::options(&lab);
-        survey.promise(commands::offered(&options));
-        survey.promise(settings::offered(&options));
+        survey.promise(offered);
     }
     commands::survey(&mut survey);
     settings::survey(&mut survey);

@@ -107,6 +107,10 @@ fn lock(survey: &mut Survey<'_>) {
         ".namespaces[]",
         ".networks[]",
     ]));
+    let reusable =
+        "weft token new --reusable --max-nodes 5 --address <host1> --secret-file <dir>/lock";
+    survey.change(probe(reusable));
+    survey.read(probe("weft token list --json").when("reusable").pin(&[".max_nodes"]));
     survey.change(probe("weft revoke h3 --secret-file <dir>/lock"));
     survey.read(probe("weft log --json").pin(&[".action"]));
     survey.read(probe("weft member log --json").pin(&[".action"]));

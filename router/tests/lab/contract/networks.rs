@@ -58,6 +58,7 @@ fn containers(survey: &mut Survey<'_>) {
     survey.read(probe("weft flows --namespace shop --json"));
     survey.read(probe("POST /v1/flows").input(r#"{"since_s": 3600}"#));
     survey.read(probe("POST /v1/policy/suggest").input(r#"{"namespace": "shop"}"#));
+    survey.read(probe("weft policy suggest shop"));
 }
 
 /// Docker stores these replies with its networks, and sends them back to the drivers of later releases.

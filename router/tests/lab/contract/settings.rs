@@ -13,14 +13,16 @@ use crate::harness::{Outcome, binaries};
 const OBSTACLE: &str = "not-a-setting = 1";
 
 /// Values in TOML, in addition to the defaults and choices that the help lists.
-const EXAMPLES: [(&str, &[&str]); 36] = [
+const EXAMPLES: [(&str, &[&str]); 38] = [
     ("annotated-addresses", &[r#"["192.0.2.0/24"]"#]),
+    ("announce", &[r#"["192.0.2.7","[2001:db8::7]:7000"]"#]),
+    ("avoid", &[r#"["wg0","192.0.2.0/24"]"#]),
     ("cipher", &[r#""aes-256-gcm""#, r#""chacha20-poly1305""#]),
     ("conn-limit", &["6", "65535"]),
     ("dns-domain", &[r#""mesh.example""#]),
     ("ephemeral", &[r#""15m""#]),
     ("expose-to", &[r#"["192.168.1.0/24"]"#]),
-    ("feature-level", &["1", "4", "5"]),
+    ("feature-level", &["1", "4", "5", "6"]),
     ("gateway-to", &[r#"["192.168.1.0/24","192.168.2.0/24+as=10.201.2.0/24+keep-addresses"]"#]),
     ("gateway-to", &[r#"["192.168.1.0/24+priority=10"]"#]),
     ("health-targets", &[r#"["192.0.2.7","[2001:db8::7]:443"]"#]),
@@ -47,7 +49,7 @@ const EXAMPLES: [(&str, &[&str]); 36] = [
     ("tcp-announce", &[r#""https://hub.example/weft""#]),
     ("tcp-listen", &["443", r#""127.0.0.1:8443""#]),
     ("trusted-subnets", &[r#"["192.0.2.0/24","2001:db8::/64"]"#]),
-    ("tunnel", &[r#""udp""#, r#""quic""#]),
+    ("tunnel", &[r#""udp""#, r#""quic""#, r#""tcp""#]),
     ("uplink-rate", &[r#""900kbit""#]),
     ("workers", &["1", "64"]),
 ];
