@@ -50,13 +50,15 @@ pub(super) fn write(release: &str, kind: &str) {
         lab.ok(["kill", &host.to_string()]);
         files.extend(["data", "facts.json"].map(|file| format!("h{host}/{file}")));
     }
-    assert!(lab.host_dir(1).join("data/checkpoint-00000002").exists());
+    for file in ["checkpoint-00000002", "flows"] {
+        assert!(lab.host_dir(1).join("data").join(file).exists(), "{file}");
+    }
     fs::create_dir_all(archive.parent().unwrap()).unwrap();
     let mut tar = Command::new("tar");
     run(tar.arg("-czf").arg(&archive).arg("-C").arg(lab.dir()).args(files), "").unwrap();
 }
 
-/// Starts four nodes. In a locked mesh, the third one joins with a token; then the result is the file with the secret.
+/// Starts four nodes. In a locked mesh, the third one joins with a reusable token; then the result is the file with the secret.
 fn start(lab: &Lab, is_locked: bool) -> Option<String> {
     for host in [1, 2, 4] {
         launch(lab, host, &[]);
@@ -66,8 +68,10 @@ fn start(lab: &Lab, is_locked: bool) -> Option<String> {
     if let Some(secret) = &secret {
         fs::write(secret, lab.weft_ok(1, &["secret", "new"], "")).unwrap();
         lab.weft_ok(1, &["secret", "lock", secret], "");
-        let new = ["token", "new", "--policies", "--address", "10.99.0.1", "--secret-file", secret];
-        let line = lab.weft_ok(1, &new, "");
+        lab.settle(1);
+        let new =
+            format!("token new --reusable --policies --address 10.99.0.1 --secret-file {secret}");
+        let line = lab.weft_ok(1, &Vec::from_iter(new.split(' ')), "");
         let token = line.split_whitespace().last().unwrap();
         fs::write(lab.dir().join("token"), token).unwrap();
         launch(lab, 3, &["--join", token]);
@@ -86,7 +90,7 @@ fn fill(lab: &Lab) {
             host,
             app,
             &[&["--namespace", "shop", "--pod", app, "--label", &label], more].concat(),
-        );
+        )
     };
     pod(1, "web", &["--port", "http=80/tcp"]);
     pod(4, "lost", &[]);
@@ -107,7 +111,9 @@ fn fill(lab: &Lab) {
     }
     lab.weft_ok(1, &["policy", "delete", "shop/deleted"], "");
     pod(1, "cache", &[]);
-    pod(2, "db", &["--port", "sql=5432/tcp"]);
+    let db = pod(2, "db", &["--port", "sql=5432/tcp"]);
+    // This becomes part of the record of flows.
+    lab.await_ping(1, "web", &db[0]);
     apply(
         1,
         json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop", "labels": {"team": "a"}}}),
