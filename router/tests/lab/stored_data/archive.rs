@@ -69,8 +69,10 @@ fn start(lab: &Lab, is_locked: bool) -> Option<String> {
         fs::write(secret, lab.weft_ok(1, &["secret", "new"], "")).unwrap();
         lab.weft_ok(1, &["secret", "lock", secret], "");
         lab.settle(1);
-        let new =
-            format!("token new --reusable --policies --address 10.99.0.1 --secret-file {secret}");
+        // Host 2 later starts with this token too. Further sponsors would become its targets.
+        let new = format!(
+            "token new --reusable --sponsors h1 --policies --address 10.99.0.1 --secret-file {secret}"
+        );
         let line = lab.weft_ok(1, &Vec::from_iter(new.split(' ')), "");
         let token = line.split_whitespace().last().unwrap();
         fs::write(lab.dir().join("token"), token).unwrap();
