@@ -33,11 +33,18 @@ pub(crate) fn recorded() -> Vec<String> {
 }
 
 /// Returns a release and all later ones whose commit is recorded, the oldest first.
-pub(crate) fn since(first: &str) -> Vec<String> {
+fn since(first: &str) -> Vec<String> {
     let later = recorded().into_iter().skip_while(|name| name != first);
     let found: Vec<_> = later.filter(|it| releases().join(it).join("commit").exists()).collect();
     assert!(found.iter().any(|name| name == first), "the commit of {first} is not recorded");
     found
+}
+
+/// Returns those of these releases that an upgrade is tested from. Each takes minutes to build, so `WEFT_FIRST_RELEASE` can
+/// leave out the older ones.
+pub(crate) fn to_upgrade(first: &str) -> Vec<String> {
+    let chosen = std::env::var("WEFT_FIRST_RELEASE").ok().filter(|it| numbers(it) > numbers(first));
+    since(chosen.as_deref().unwrap_or(first))
 }
 
 /// Builds a release from git. Returns the directory with its programs.

@@ -18,7 +18,7 @@ use weft_router::daemon::SyncJournal;
 use crate::harness::{Lab, PATIENCE, Promise, eventually};
 use crate::members::{Locked, await_peers};
 use crate::policies::policy;
-use crate::releases::{build_release, numbers, since};
+use crate::releases::{build_release, numbers, to_upgrade};
 use crate::waits::{CONNECTIONS, await_text};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -120,8 +120,7 @@ fn data_directory_of_a_newer_release_is_explained_and_left_alone() {
 #[test]
 #[ignore = "run by scripts/test --long"]
 fn live_mesh_is_upgraded_from_each_release_and_rolled_back() {
-    // Each release takes minutes to build, so the variable can leave out the older ones.
-    for version in since(std::env::var("WEFT_FIRST_RELEASE").as_deref().unwrap_or("0.1.0")) {
+    for version in to_upgrade("0.1.0") {
         println!("from {version}");
         upgrade_and_roll_back(&version);
     }

@@ -7,7 +7,7 @@ use weft_lab::namespace::{inside, run};
 
 use crate::harness::{Background, Promise, repository};
 use crate::machines::Machines;
-use crate::releases::{build_release, since};
+use crate::releases::{build_release, to_upgrade};
 
 /// A server on the Internet.
 const SERVER: &str = "198.51.100.7";
@@ -81,7 +81,7 @@ fn check_traffic(machines: &Machines) {
 #[ignore = "run by scripts/test --long"]
 fn containers_keep_their_connections_through_an_upgrade_with_apt_and_a_rollback() {
     // Gateways and exits begin with this release.
-    for version in since("0.3.0") {
+    for version in to_upgrade("0.3.0") {
         println!("from {version}");
         upgrade_and_roll_back(&version);
     }
