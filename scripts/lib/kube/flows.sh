@@ -2,7 +2,7 @@
 # Closes the namespace of the README's shop under traffic, with the commands of docs/flows.md as typed.
 
 kube_flows() {
-    local started=$SECONDS dir=$KUBE_DIR/docs url
+    local started=$SECONDS dir=$KUBE_DIR/docs url before
     find_binaries
     mkdir -p "$dir"
     flows_shop
@@ -14,6 +14,7 @@ kube_flows() {
         sh -c 'while true; do curl -sm 5 -o /dev/null -w "%{http_code}\n" "$0"; done >>"$1"' "$url" "$dir/visits"
     check 'it has visitors' flows_await_visits
     kube_weft kn1 flows --namespace shop
+    before=$(wc -l <"$dir/visits")
     kube_docs_shell "$(awk '/<!-- in kube-lab -->/ { on = 1; getline; next } /```/ { on = 0 } on' "$WEFT_REPO/docs/flows.md")" | tee "$dir/said"
     cat "$dir/shop.yaml"
     check 'the dry run finds nothing' grep -q 'cuts none' "$dir/said"
@@ -25,7 +26,8 @@ kube_flows() {
     check 'weft flows names the policy' wait_until 20 flows_has_denial
     check 'the visits go on' flows_await_visits
     stop_process "$(kube_pid visitor)" TERM 5
-    check "none of $(wc -l <"$dir/visits") visits has failed" is 200 sort -u "$dir/visits"
+    check "none of $(wc -l <"$dir/visits") visits has failed; the policies came after visit $before" \
+        is '' sed -n '/^200$/!=' "$dir/visits"
     kubectl --namespace shop rollout restart deployment/web >/dev/null
     check 'the next revision starts' kubectl --namespace shop rollout status deployment/web --timeout=120s
     check 'it is allowed too' wait_until 30 kube_control "${FETCH[@]}" "$url"
