@@ -28,6 +28,7 @@ kube_flows() {
     stop_process "$(kube_pid visitor)" TERM 5
     check "none of $(wc -l <"$dir/visits") visits has failed; the policies came after visit $before" \
         is '' sed -n '/^200$/!=' "$dir/visits"
+    kubectl --namespace shop logs --selector pod --prefix --timestamps
     kubectl --namespace shop rollout restart deployment/web >/dev/null
     check 'the next revision starts' kubectl --namespace shop rollout status deployment/web --timeout=120s
     check 'it is allowed too' wait_until 30 kube_control "${FETCH[@]}" "$url"
@@ -36,10 +37,11 @@ kube_flows() {
     kube_summary "$started"
 }
 
-# flows_shop: starts the proxy, the web servers and the database. Each passes requests on to the Service of the next.
+# flows_shop: starts the proxy, the web servers and the database. Each passes requests on to the Service of the next,
+# and logs those that fail.
 flows_shop() {
     local name relay='def relay(next): .spec.template.spec.containers[0] |= (del(.args) | .readinessProbe = {tcpSocket: {port: 8080}, periodSeconds: 1} |
-        .command = ["sh", "-c", "busybox mkdir /cgi-bin; echo \"#!/bin/sh\ncurl -sim 4 http://\(next)/ || echo Status: 503\" >/cgi-bin/index.cgi;" +
+        .command = ["sh", "-c", "busybox mkdir /cgi-bin; echo \"#!/bin/sh\ncurl -sSim 4 http://\(next)/ 2>/proc/1/fd/2 || echo Status: 503\" >/cgi-bin/index.cgi;" +
             "busybox chmod +x /cgi-bin/index.cgi; exec busybox httpd -f -p 8080 -h /"]);'
     kube_namespace shop
     {
