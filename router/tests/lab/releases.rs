@@ -40,7 +40,7 @@ fn since(first: &str) -> Vec<String> {
     found
 }
 
-/// Returns those of these releases that an upgrade is tested from. Each takes minutes to build, so `WEFT_FIRST_RELEASE` can
+/// Returns the releases from which an upgrade is tested. Each takes minutes to build, so `WEFT_FIRST_RELEASE` can
 /// leave out the older ones.
 pub(crate) fn to_upgrade(first: &str) -> Vec<String> {
     let chosen = std::env::var("WEFT_FIRST_RELEASE").ok().filter(|it| numbers(it) > numbers(first));
