@@ -1,7 +1,7 @@
 //! The commands that warnings and errors advise, in the form in which they work in this mesh.
 
 use ipnet::IpNet;
-use weft_crypto::PeerName;
+use weft_crypto::{PeerName, Rights};
 use weft_diagnosis::Fix;
 
 use super::Node;
@@ -53,13 +53,26 @@ impl Node {
             let set = self.signed_command(&format!("weft member set {} {options}", node.short()));
             return Fix::with("add that namespace", &set);
         }
-        if rights.is_some_and(|rights| rights.outside_sources) {
-            options += " --outside-sources";
-        }
+        options.extend(rights.map(other_options));
+        let which = if node == self.name { "this" } else { "that" };
         Fix::manual(format!(
-            "reset that node, and join it again with a token from `weft token new {options}`"
+            "reset {which} node, and join it again with a token from `weft token new {options}`"
         ))
     }
+}
+
+/// Returns the options of `weft token new` for all rights but the namespaces, each after a space.
+fn other_options(rights: &Rights) -> String {
+    let Rights { policies, outside_sources, namespaces: _, networks, nickname } = rights;
+    let networks = Vec::from_iter(networks.iter().map(IpNet::to_string)).join(",");
+    let is_plain = nickname.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it));
+    let options = [
+        (*policies, " --policies".to_owned()),
+        (*outside_sources, " --outside-sources".to_owned()),
+        (!networks.is_empty(), format!(" --networks {networks}")),
+        (!nickname.is_empty(), format!(" --nickname={}", if is_plain { nickname } else { "NAME" })),
+    ];
+    options.into_iter().filter_map(|(is_set, option)| is_set.then_some(option)).collect()
 }
 
 /// Returns the name of a namespace, or a placeholder if it could mean something else to a shell or in a list. Another
@@ -80,5 +93,16 @@ mod tests {
         for name in ["", "*", "a,b", "a b", "a;b", "$a", "--policies"] {
             assert_eq!(plain_namespace(name), "NAMESPACE");
         }
+    }
+
+    #[test]
+    fn advised_token_keeps_the_other_rights() {
+        assert_eq!(other_options(&Rights::NONE), "");
+        let networks = ["10.1.0.0/16", "fd00::/64"].map(|it| it.parse().unwrap()).into();
+        let mut rights = Rights { networks, nickname: "Edge-1".into(), ..Rights::ALL };
+        let all = " --policies --outside-sources --networks 10.1.0.0/16,fd00::/64 --nickname=";
+        assert_eq!(other_options(&rights), format!("{all}Edge-1"));
+        rights.nickname = "a;b".into();
+        assert_eq!(other_options(&rights), format!("{all}NAME"));
     }
 }

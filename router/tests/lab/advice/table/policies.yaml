@@ -13,7 +13,7 @@
   only: open
   host: 1
   provoke: |
-    on 3 "configure secret-file=; serve weft join $(token 1 --namespaces shop --outside-sources); healthy 3"
+    on 3 "configure secret-file=; serve weft join $(token 1 --namespaces shop --outside-sources --nickname h3 --networks 192.168.7.0/24); healthy 3"
     on 3 pod b --namespace billing
   follow:
     - says: and join it again with a token from
@@ -21,7 +21,7 @@
       do: on 3 "unpod b; stop; weft reset --force; serve $OUTPUT; pod b --namespace billing; pod a --namespace shop"
   then: |
     weft dns list | grep a.shop && weft dns list | grep b.billing
-    weft member list --json | jq -e 'all(.outside_sources)'
+    weft member list --json | jq -e 'all(.outside_sources) and any(.networks == ["192.168.7.0/24"])'
 
 - text: this node may not join the network
   only: locked
