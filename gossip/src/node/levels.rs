@@ -100,6 +100,15 @@ impl Node {
         nodes
     }
 
+    /// Returns [`Self::held_back_by`] for a report. Until it has reached the mesh, this node may know nothing of others but
+    /// their addresses, and does not name these.
+    pub fn seen_to_hold_back(&self, level: Level) -> Vec<PeerName> {
+        let mut nodes = self.held_back_by(level);
+        let is_known = |node: &PeerName| *node == self.name || self.decoded.info(*node).is_some();
+        nodes.retain(|node| self.features.has_synced || is_known(node));
+        nodes
+    }
+
     /// Returns the highest level that any member uses.
     pub fn mesh_level(&self) -> Level {
         let higher =

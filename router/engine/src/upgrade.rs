@@ -20,7 +20,7 @@ pub(super) fn describe(node: &Node, members: &[Member]) -> Upgrade {
         level: feature.level.0,
         release: feature.release.to_owned(),
         in_use: node.uses(feature.level),
-        held_back_by: names(node.held_back_by(feature.level)),
+        held_back_by: names(node.seen_to_hold_back(feature.level)),
     };
     // A node that is rolled back must also be able to connect to the others.
     let level = node.mesh_level();

@@ -71,6 +71,7 @@ fn next_release_works_beside_this_one_and_can_be_rolled_back() {
     assert!(!rehearsal::write(&mut mesh.nodes[0], 7, mesh.now));
     mesh.pass(A_WHILE);
     assert_eq!(mesh.nodes[0].held_back_by(EXTENSIONS), [first]);
+    assert_eq!(mesh.nodes[0].seen_to_hold_back(EXTENSIONS), [first]);
     assert!(rehearsal::first_release_opens(&mesh.disks[0], new));
     mesh.install(0, Level::FIRST);
     mesh.assert_healthy();
@@ -275,4 +276,5 @@ fn node_that_starts_alone_does_not_suspect_unknown_members_of_a_lower_level() {
     let restarted = mesh.try_start(0, EXTENSIONS).unwrap();
     assert_eq!(restarted.held_back_by(EXTENSIONS), [identity(2).name()]);
     assert_eq!(restarted.level_warning(), None);
+    assert_eq!(restarted.seen_to_hold_back(EXTENSIONS), []);
 }
