@@ -8,6 +8,7 @@ kube_flows() {
     flows_shop
     url=http://$(kube_node_address kn2):$(in_ns get service proxy -o jsonpath='{.spec.ports[0].nodePort}')/
     check 'the shop answers' wait_until 60 kube_control "${FETCH[@]}" "$url"
+    check 'each web server reaches the database' wait_until 60 flows_has_database
     : >"$dir/visits"
     # shellcheck disable=SC2016 # The inner shell expands these.
     kube_start visitor nsenter --net="/run/netns/$KUBE_SWITCH" -- \
@@ -52,6 +53,12 @@ flows_shop() {
         kube_service_json proxy proxy NodePort
     } | in_ns apply -f - >/dev/null
     for name in db web proxy; do check "$name starts" in_ns rollout status "deployment/$name" --timeout=120s; done
+}
+
+# One answer of the shop proves only one of the web servers. The other's node may not know the Service yet.
+flows_has_database() {
+    local pod
+    for pod in $(in_ns get pods --selector pod=web -o name); do in_ns exec "$pod" -- curl -fsm 4 http://db/ || return; done
 }
 
 flows_has_visits() { (($(wc -l <"$KUBE_DIR/docs/visits") >= $1)); }
