@@ -110,24 +110,18 @@ check_purity() {
     say "these crates do not depend on I/O libraries: ${PURE_CRATES[*]}"
 }
 
-# run_kubernetes: tests Weft as the network of real clusters, with both modes of kube-proxy.
+# run_kubernetes [NAME]: tests Weft as the network of real clusters, or of the one with this name.
 run_kubernetes() {
-    local result=0 run=("$WEFT_REPO/scripts/kube-lab" run)
+    local result=0 row rows fields
+    mapfile -t rows < <(awk -F '|' -v name="${1:-}" '!/^#/ && (name == "" || $1 == name)' "$CLUSTERS")
+    ((${#rows[@]})) || usage_error "unknown cluster '$1'; the clusters are: $(cluster_names | paste -sd ' ')"
     build_tests
     local -x WEFT_BIN_DIR
     WEFT_BIN_DIR=$(target_dir)/debug
-    WEFT_KUBE_PROXY_MODE=iptables "${run[@]}" '--three-nodes --network none --pod-range 10.244.0.0/16' 'life all' || result=1
-    WEFT_KUBE_PROXY_MODE=nftables "${run[@]}" --three-nodes 'life all' || result=1
-    "${run[@]}" '--three-nodes --network none' upgrade || result=1
-    "${run[@]}" '--three-nodes --network none' docs || result=1
-    "${run[@]}" --dual-stack check flows example || result=1
-    "${run[@]}" --nat check || result=1
-    "${run[@]}" '--k3s --clouds' check || result=1
-    "${run[@]}" '--three-nodes --k3s --network flannel' 'migrate helm' || result=1
-    "${run[@]}" '--three-nodes --network weave' 'migrate helm' || result=1
-    "${run[@]}" '--three-nodes --network flannel --pod-range 10.244.0.0/16' 'migrate manifest' || result=1
-    "${run[@]}" --three-nodes 'e2e netpol conformance webhooks' || result=1
-    "${run[@]}" --three-nodes 'tiers page' 'tiers conformance' || result=1
+    for row in "${rows[@]}"; do
+        IFS='|' read -ra fields <<<"$row"
+        WEFT_KUBE_PROXY_MODE=${fields[1]} "$WEFT_REPO/scripts/kube-lab" run "${fields[@]:2}" || result=1
+    done
     return "$result"
 }
 

@@ -29,6 +29,11 @@ wait_until() {
     done
 }
 
+CLUSTERS=$WEFT_REPO/scripts/lib/kube/clusters.txt
+
+# cluster_names: prints the names of the Kubernetes clusters on which Weft is tested.
+cluster_names() { awk -F '|' '!/^#/ { print $1 }' "$CLUSTERS"; }
+
 # target_dir: prints cargo's target directory.
 target_dir() {
     if [[ -n ${CARGO_TARGET_DIR:-} ]]; then

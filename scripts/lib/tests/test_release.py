@@ -93,6 +93,7 @@ def setUpModule():
     FRESH.write("../.gitconfig", "[user]\nname = Tester\nemail = tester@example.org\nuseConfigOnly = true\n")
     for name in ("docs/dev/bench/mesh.md", "docs/dev/bench/tcp.md"):
         FRESH.write(name, f"weft-{OLD}\n")
+    FRESH.write("scripts/lib/kube/clusters.txt", "# A comment\ndocs|nftables|--three-nodes|docs\nnat|nftables|--nat|check\n")
     FRESH.write("docs/concepts.md", f"Nodes of {OLD} speak CNI version {OLD}.\n")
     FRESH.git("init", "--quiet", "--initial-branch=main", "--template=")
     FRESH.commit("CHANGELOG.md", f"# Changelog\n\n## Unreleased\n\n## {OLD} (2020-01-01)\n")
@@ -108,7 +109,7 @@ class Steps(unittest.TestCase):
         self.assertEqual(FIRST_RUN.calls, [
             *TOOLS, "cargo update --quiet --workspace", "cargo update --quiet --workspace --manifest-path fuzz/libfuzzer/Cargo.toml",
             "test --only advisories", WRITE_FIXTURES, "test", "test --long --no-seeds --only tests", "test --seeds", "test --only long",
-            "test --only kubernetes", "kernels --update-docs", "bench mesh --update-docs", "bench tcp --update-docs"])
+            "test --cluster docs", "test --cluster nat", "kernels --update-docs", "bench mesh --update-docs", "bench tcp --update-docs"])
         self.assertEqual(WAITING.steps("open"), AFTER_REVIEW)
 
     def test_version_changes_in_all_files_that_carry_it(self):
@@ -144,13 +145,15 @@ class Steps(unittest.TestCase):
     def test_change_outdates_just_the_steps_that_read_the_file(self):
         benchmarks = {"bench-mesh", "bench-tcp"}
         tests = {"version", "advisories", "fixtures", "test", "unretried", "seeds", "long"}
-        everything = tests | benchmarks | {"kubernetes", "kernels"}
+        clusters = {"kube-docs", "kube-nat"}
+        everything = tests | benchmarks | clusters | {"kernels"}
         checkout = Checkout(WAITING)
         start = checkout.git("rev-parse", "HEAD")
         for names, steps in (
             ("CHANGELOG.md docs/dev/testing.md .github/workflows/test.yml scripts/release", set()),
             ("docs/install.md", {"test"}),
-            ("docs/kubernetes.md", {"test", "kubernetes"}),
+            ("docs/kubernetes.md", clusters | {"test"}),
+            ("scripts/kube-lab scripts/lib/kube/flows.sh", clusters | {"test", "unretried"}),
             ("docs/reference/weft.toml", everything),
             ("router/src/main.rs", everything),
             ("router/tests/lab/mesh.rs", tests | benchmarks),
@@ -181,7 +184,7 @@ class Steps(unittest.TestCase):
         self.assertEqual(result.returncode, 0, result.stderr)
         self.assertNotEqual(checkout.read(f"{FIXTURES}/contract.txt"), WAITING.read(f"{FIXTURES}/contract.txt"))
         self.assertNotIn("test --seeds", result.calls)
-        self.assertIn("left out: advisories unretried seeds long kubernetes kernels bench-mesh bench-tcp", checkout.git("cat-file", "tag", f"v{NEW}"))
+        self.assertIn("left out: advisories unretried seeds long kube-docs kube-nat kernels bench-mesh bench-tcp", checkout.git("cat-file", "tag", f"v{NEW}"))
 
     def test_edit_during_a_step_gives_no_pass(self):
         checkout = Checkout(WAITING)
