@@ -25,8 +25,9 @@ pub async fn enrol(config: &Config, token: &JoinToken) -> Result<(), LaunchError
         Err(StoreError::Locked { .. }) => {
             let cause =
                 Diagnosis::new("weft is running, so this host is already a member of a mesh");
-            let fix = "see `weft status`; to join with the token instead, run `weft reset` and \
-                       `systemctl stop weft` first";
+            // A running daemon that has the secret is a member again right after its reset.
+            let fix = "see `weft status`; to join with the token instead, first run \
+                       `systemctl stop weft` and then `weft reset`";
             return Err(cause.advise(fix).into());
         }
         store => store?,

@@ -186,13 +186,15 @@
       do: booted sed -i /^ipalloc-range/d /etc/weft/weft.toml; systemctl restart weft
   then: healthy
 
-- text: and `systemctl stop weft` first
+# The host has founded a mesh of its own.
+- text: first run `systemctl stop weft` and then
   slow: true
   stage: bare
   host: 1
-  provoke: boot oldest; weft join $(token 2)
+  provoke: boot oldest; booted sh -c 'weft secret new >/etc/weft/secret'; systemctl enable --now weft; weft status --wait
   command: *join
   follow: [{run: 1, shows: ready}, {run: 2}, {run: 3}]
+  then: weft join $(<join.token); healthy
 
 - text: run `systemctl enable --now weft`; to join
   slow: true
