@@ -58,7 +58,7 @@ require_tools() {
     local step
     require_root 'a release'
     require_programs go micromamba
-    for step in install capabilities apiserver; do scripts/test --only "$step"; done
+    for step in install capabilities apiserver build; do scripts/test --only "$step"; done
     scripts/package --arch all --tools
 }
 

@@ -25,7 +25,7 @@ bench*) echo $$ >"docs/dev/bench/$1.md" ;;
 esac
 [ "$call" != "$AT" ] || eval "$THEN"
 """
-TOOLS = ["test --only install", "test --only capabilities", "test --only apiserver", "package --arch all --tools"]
+TOOLS = ["test --only install", "test --only capabilities", "test --only apiserver", "test --only build", "package --arch all --tools"]
 WRITE_FIXTURES = "cargo test --locked --workspace --test lab -- contract:: stored_data::"
 PACKAGE = f"package --arch all --tag v{NEW}"
 AFTER_REVIEW = {"date", "lint", "tag", "package", "record"}
