@@ -9,7 +9,7 @@ use bincode::{Decode, Encode};
 use weft_crypto::PeerName;
 
 use crate::{
-    codec::{self, DecodeError, Fields},
+    codec::{self, DecodeError},
     limits::{MAX_DIGEST_ENTRIES, MAX_MESSAGE},
     record::{Record, SignedRecord},
 };
@@ -30,6 +30,7 @@ mod kind {
     pub(super) const OBJECTS: u8 = 9;
     pub(super) const JOINING: u8 = 10;
     pub(super) const UPTIME: u8 = 11;
+    pub(super) const RESTORED: u8 = 12;
 }
 
 /// A message between neighbours.
@@ -46,9 +47,8 @@ pub(crate) enum Message {
     Announcement(Vec<DigestEntry>),
     /// A request for the records of some origins, each above a version.
     Request(Vec<Version>),
-    /// A request whose sender has restored the records of some origins up to a version each. It has the same type, so
-    /// releases up to 0.4.0 read it without the second list.
-    RequestRest(Vec<Version>, Vec<Version>),
+    /// The origins in the next request whose records the sender has restored, each up to a version.
+    Restored(Vec<Version>),
     /// Whether the receiver is the sender's parent in the tree along which records are pushed.
     Parent(bool),
     /// The hash of the objects that the sender enforces, and whether it wants to know the receiver's.
@@ -125,9 +125,6 @@ pub(crate) struct Version {
     pub(crate) version: u64,
 }
 
-/// The added field of a request with the restored versions.
-const RESTORED: u16 = 1;
-
 impl Message {
     /// Encodes the message.
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -139,11 +136,7 @@ impl Message {
             Self::Clock(millis) => codec::encode(&(kind::CLOCK, millis)),
             Self::Announcement(records) => codec::encode(&(kind::ANNOUNCEMENT, records)),
             Self::Request(records) => codec::encode(&(kind::REQUEST, records)),
-            Self::RequestRest(records, restored) => {
-                let mut fields = Fields::default();
-                fields.set(RESTORED, restored);
-                codec::encode(&(kind::REQUEST, records, fields))
-            }
+            Self::Restored(records) => codec::encode(&(kind::RESTORED, records)),
             Self::Parent(is_parent) => codec::encode(&(kind::PARENT, is_parent)),
             Self::Objects { hash, answer } => codec::encode(&(kind::OBJECTS, hash, answer)),
             Self::Joining(is_joining) => codec::encode(&(kind::JOINING, is_joining)),
@@ -170,13 +163,8 @@ impl Message {
             kind::PUSH => Self::Push(codec::decode::<(u8, _)>(bytes)?.1),
             kind::CLOCK => Self::Clock(codec::decode::<(u8, _)>(bytes)?.1),
             kind::ANNOUNCEMENT => Self::Announcement(codec::decode::<(u8, _)>(bytes)?.1),
-            kind::REQUEST => {
-                let (_, records, fields) = codec::decode::<(u8, _, Fields)>(bytes)?;
-                match fields.get(RESTORED)? {
-                    Some(restored) => Self::RequestRest(records, restored),
-                    None => Self::Request(records),
-                }
-            }
+            kind::REQUEST => Self::Request(codec::decode::<(u8, _)>(bytes)?.1),
+            kind::RESTORED => Self::Restored(codec::decode::<(u8, _)>(bytes)?.1),
             kind::PARENT => Self::Parent(codec::decode::<(u8, _)>(bytes)?.1),
             kind::OBJECTS => {
                 let (_, hash, answer) = codec::decode::<(u8, _, _)>(bytes)?;

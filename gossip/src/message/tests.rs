@@ -40,6 +40,7 @@ fn wire_format_is_stable() {
     let entry = DigestEntry { origin: [9; 32], watermark: 300, newest: 7, fingerprint: 8 };
     assert_eq!(hex(&Message::Announcement(vec![entry]).encode()), format!("0106{list}0708"));
     assert_eq!(hex(&Message::Request(vec![version]).encode()), format!("0107{list}"));
+    assert_eq!(hex(&Message::Restored(vec![version]).encode()), format!("010c{list}"));
     assert_eq!(hex(&Message::Parent(true).encode()), "010801");
 }
 

@@ -26,10 +26,8 @@ impl Node {
             Ok(Message::Delta(delta)) => return self.handle_delta(from, delta, now),
             Ok(Message::Push(runs)) => return self.handle_push(from, runs, now),
             Ok(Message::Announcement(entries)) => self.handle_offers(from, entries, false, now),
-            Ok(Message::Request(records)) => self.handle_request(from, &records, &[], now),
-            Ok(Message::RequestRest(records, restored)) => {
-                self.handle_request(from, &records, &restored, now)
-            }
+            Ok(Message::Request(records)) => self.handle_request(from, &records, now),
+            Ok(Message::Restored(records)) => self.handle_restored(from, &records),
             Ok(Message::Parent(is_parent)) => self.handle_parent(from, is_parent),
             Ok(Message::Clock(millis)) => self.handle_clock(from, millis, now),
             Ok(Message::Objects { hash, answer }) => self.handle_objects_hash(from, hash, answer),

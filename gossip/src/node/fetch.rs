@@ -240,16 +240,16 @@ impl Node {
         self.fetches
             .requested
             .extend(wanted.iter().take(room).map(|it| (PeerName::from_bytes(it.origin), until)));
-        for part in wanted.chunks(MAX_DIGEST_ENTRIES / 2) {
+        for part in wanted.chunks(MAX_DIGEST_ENTRIES) {
             let restored = part.iter().filter_map(|&Version { origin, version: first }| {
                 let version = *self.fetches.restored.get(&PeerName::from_bytes(origin))?;
                 (version > first).then_some(Version { origin, version })
             });
-            let message = match Vec::from_iter(restored) {
-                restored if restored.is_empty() => Message::Request(part.to_vec()),
-                restored => Message::RequestRest(part.to_vec(), restored),
-            };
-            self.send(from, &message);
+            let restored = Vec::from_iter(restored);
+            if !restored.is_empty() {
+                self.send(from, &Message::Restored(restored));
+            }
+            self.send(from, &Message::Request(part.to_vec()));
         }
     }
 
@@ -275,16 +275,18 @@ impl Node {
         self.send(to, &message);
     }
 
-    /// Sends the records of each origin above a version, in as many messages as are allowed.
-    pub(super) fn handle_request(
-        &mut self,
-        to: PeerName,
-        wanted: &[Version],
-        restored: &[Version],
-        now: Time,
-    ) {
+    /// Remembers which records the reply to a neighbour's next request can leave out.
+    pub(super) fn handle_restored(&mut self, from: PeerName, restored: &[Version]) {
+        let Some(neighbour) = self.neighbours.get_mut(&from) else { return };
         let restored = restored.iter().take(MAX_DIGEST_ENTRIES);
-        let restored = restored.map(|it| (PeerName::from_bytes(it.origin), it.version)).collect();
+        neighbour.restored =
+            restored.map(|it| (PeerName::from_bytes(it.origin), it.version)).collect();
+    }
+
+    /// Sends the records of each origin above a version, in as many messages as are allowed.
+    pub(super) fn handle_request(&mut self, to: PeerName, wanted: &[Version], now: Time) {
+        let Some(neighbour) = self.neighbours.get_mut(&to) else { return };
+        let restored = std::mem::take(&mut neighbour.restored);
         let mut wanted: Vec<_> =
             wanted.iter().map(|it| (PeerName::from_bytes(it.origin), it.version)).collect();
         wanted.retain(|(origin, _)| *origin != self.name || self.own.is_reconciled(to));

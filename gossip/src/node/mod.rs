@@ -158,6 +158,8 @@ struct Neighbour {
     is_child: bool,
     /// The records that this node sent because the neighbour lacked them.
     replies: Allowance,
+    /// The versions up to which it has restored the origins in its next request.
+    restored: BTreeMap<PeerName, u64>,
     /// The number of milliseconds by which its clock is ahead of this node's, if it has told its time.
     clock: Option<i128>,
     agreement: Agreement,
@@ -278,6 +280,7 @@ impl Node {
             state,
             is_child: false,
             replies,
+            restored: BTreeMap::new(),
             clock: None,
             agreement,
             backlog: Some(Backlog::default()),
