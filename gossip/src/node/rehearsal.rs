@@ -7,6 +7,7 @@ use super::{Node, saved};
 use crate::{
     Feature, Level, Saved, Time, codec,
     membership::NodeInfo,
+    message::{Delta, Digest, DigestEntry, Run, Summary, Version},
     record::{Key, Kind},
 };
 
@@ -72,4 +73,22 @@ pub fn first_release_accepts(node: &Node) -> bool {
     record.and_then(|record| record.value()).is_none_or(|value| {
         codec::decode::<NodeInfo>(value).is_ok_and(|it| it.fields == codec::Fields::default())
     })
+}
+
+/// Returns whether the first release reads or ignores a message. It refuses bytes after one of its types.
+pub fn first_release_reads(message: &[u8]) -> bool {
+    fn is<T: bincode::Decode<()>>(message: &[u8]) -> bool {
+        codec::decode_exact::<(u8, T)>(message).is_ok()
+    }
+    match message.get(1) {
+        Some(1) => is::<Summary>(message),
+        Some(2) => is::<Digest>(message),
+        Some(3) => is::<Delta>(message),
+        Some(4) => is::<Vec<Run>>(message),
+        Some(5) => is::<u64>(message),
+        Some(6) => is::<Vec<DigestEntry>>(message),
+        Some(7) => is::<Vec<Version>>(message),
+        Some(8) => is::<bool>(message),
+        other => other.is_some(),
+    }
 }

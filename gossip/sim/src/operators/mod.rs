@@ -25,7 +25,7 @@ use std::{
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use weft_crypto::{MeshSecret, PeerName};
-use weft_gossip::{Credentials, Event, RecordPool, Time, ipam::OrderId};
+use weft_gossip::{Credentials, Event, RecordPool, Time, ipam::OrderId, rehearsal};
 
 use self::{check::Writes, host::MemberHost, tokens::Token};
 use crate::{Failure, Options, Report};
@@ -287,6 +287,9 @@ impl Mesh {
     fn drain(&mut self, on: usize) -> Result<(), String> {
         let (transmits, events) = self.hosts[on].drain(self.now);
         for transmit in transmits {
+            if !rehearsal::first_release_reads(&transmit.bytes) {
+                return Err(format!("the first release cannot read a message of h{on}"));
+            }
             let to = self.hosts.iter().position(|host| host.name() == transmit.to);
             if let Some(to) = to.filter(|to| self.hosts[on].links.contains_key(to)) {
                 self.queue.push_back(Delivery::Message(on, to, transmit.bytes));
