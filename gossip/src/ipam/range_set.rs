@@ -68,15 +68,18 @@ impl RangeSet {
         self.ranges.insert(start, end);
     }
 
-    /// Removes `start` to `end`, which one range must contain. Otherwise nothing changes.
+    /// Removes all addresses from `start` to `end`.
     pub(super) fn remove(&mut self, start: u128, end: u128) {
-        let Some(whole) = self.covering(start, end).filter(|_| start <= end) else { return };
-        self.ranges.remove(&whole.start);
-        if whole.start < start {
-            self.ranges.insert(whole.start, start - 1);
-        }
-        if end < whole.end {
-            self.ranges.insert(end + 1, whole.end);
+        while let Some((&first, &last)) =
+            self.ranges.range(..=end).next_back().filter(|(_, last)| start <= end.min(**last))
+        {
+            self.ranges.remove(&first);
+            if first < start {
+                self.ranges.insert(first, start - 1);
+            }
+            if end < last {
+                self.ranges.insert(end + 1, last);
+            }
         }
     }
 }

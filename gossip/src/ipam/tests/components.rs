@@ -37,9 +37,7 @@ proptest! {
                 model.extend(range.start..=range.end);
             } else if !insert {
                 ranges.remove(range.start, range.end);
-                if inside == all {
-                    model.retain(|at| !(range.start..=range.end).contains(at));
-                }
+                model.retain(|at| !(range.start..=range.end).contains(at));
             }
             for at in 0..=SIZE {
                 prop_assert_eq!(ranges.contains(at), model.contains(&at));
