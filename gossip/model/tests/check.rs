@@ -525,6 +525,13 @@ fn random_walks_with_wards() {
     walks(&WARDS);
 }
 
+/// In this walk, a ward passes its last address on to the trustee for another node's subnet, and then requests new ones.
+#[test]
+fn subnet_of_a_ward_does_not_circle_between_it_and_its_trustee() {
+    let outcome = Scenario { max_steps: 1000, ..WARDS }.walk(6_439_337_207_478_087_236);
+    assert!(outcome.states > 0 && outcome.failures.is_empty(), "{}", outcome.failures.join("\n"));
+}
+
 /// Detected because the absent node loses an address that it got from the ward.
 #[test]
 fn lost_trustee_is_detected() {

@@ -52,6 +52,7 @@ impl Ipam {
         for (name, request) in self.incoming.iter() {
             (name, codec::encode(request)).hash(&mut hash);
         }
+        self.incoming.elsewhere().for_each(|request| request.hash(&mut hash));
         let times: Vec<_> = self.local.allocations().cooling_times().collect();
         let rest = (
             (&self.outgoing, &self.specific, self.local.carried(), &self.departure),

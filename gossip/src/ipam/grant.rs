@@ -93,7 +93,8 @@ impl Ipam {
         }
         let most = self.grantable(requester, part, pool_index, &pool);
         let bounds = (pool.start, pool.end);
-        let withheld = self.kept.withheld_from(requester, bounds);
+        let passing = self.passing_through().filter(|_| !part.urgent);
+        let withheld = self.kept.withheld_from(requester, bounds).chain(passing);
         let block = self.local.free_block(pool_index, &pool, bounds, most, withheld);
         block.is_some_and(|(start, end)| self.grant(requester, start, end, now))
     }

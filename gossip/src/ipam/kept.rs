@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use weft_crypto::PeerName;
 
-use super::{Ipam, address_space::number};
+use super::{Ipam, address_space::number, wire::AddressRange};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Kept {
@@ -22,13 +22,13 @@ impl Kept {
         &self,
         node: PeerName,
         (low, high): (u128, u128),
-    ) -> impl Iterator<Item = u128> {
+    ) -> impl Iterator<Item = AddressRange> {
         self.limited.get(&node).into_iter().flat_map(move |allowed| {
             let within =
                 self.addresses.range(low..).take_while(move |(address, _)| **address <= high);
             within
                 .filter(|(_, namespace)| !allowed.contains(*namespace))
-                .map(|(address, _)| *address)
+                .map(|(address, _)| AddressRange { start: *address, end: *address })
         })
     }
 }

@@ -193,10 +193,10 @@ impl LocalAddresses {
         pool: &Pool,
         bounds: (u128, u128),
         most: u128,
-        withheld: impl Iterator<Item = u128>,
+        withheld: impl Iterator<Item = AddressRange>,
     ) -> Option<(u128, u128)> {
         let mut offered = std::borrow::Cow::Borrowed(&self.owned);
-        withheld.for_each(|address| offered.to_mut().remove(address, address));
+        withheld.for_each(|range| offered.to_mut().remove(range.start, range.end));
         self.allocations.free_block(pool_index, pool, bounds, &offered, most)
     }
 

@@ -240,8 +240,7 @@ impl Ipam {
         }
         let check = |request| validate::request(origin, request, &self.address_space);
         request.as_ref().map_or(Ok(()), check)?;
-        let me = *self.config.name.as_bytes();
-        self.incoming.set(origin, request.filter(|request| request.granter == me));
+        self.incoming.set(self.config.name, origin, request);
         self.settle(now);
         Ok(())
     }

@@ -9,7 +9,7 @@ use weft_crypto::PeerName;
 
 use super::{
     limits::{BACKGROUND_RETRY, REQUEST_PAUSE, REQUEST_RETRY},
-    wire::{PoolRequest, RangeRequest, RawName},
+    wire::{AddressRange, PoolRequest, RangeRequest, RawName},
 };
 use crate::Time;
 
@@ -147,25 +147,40 @@ pub(super) struct IncomingRequests {
     requests: BTreeMap<PeerName, RangeRequest>,
     /// For each requester, the number of its last request that was served.
     served: BTreeMap<PeerName, u64>,
+    /// For each node that has asked another one for specific addresses, that node and the addresses.
+    elsewhere: BTreeMap<PeerName, (PeerName, Vec<AddressRange>)>,
 }
 
 impl IncomingRequests {
     /// Restores the result of [`Self::save`].
     pub(super) fn restore(served: &[(RawName, u64)]) -> Self {
         let served = served.iter().map(|(name, seq)| (PeerName::from_bytes(*name), *seq));
-        Self { requests: BTreeMap::new(), served: served.collect() }
+        Self { requests: BTreeMap::new(), served: served.collect(), elsewhere: BTreeMap::new() }
     }
 
     pub(super) fn save(&self) -> Vec<(RawName, u64)> {
         self.served.iter().map(|(name, seq)| (*name.as_bytes(), *seq)).collect()
     }
 
-    /// Replaces or deletes the request of a node.
-    pub(super) fn set(&mut self, requester: PeerName, request: Option<RangeRequest>) {
-        match request {
-            Some(request) => self.requests.insert(requester, request),
-            None => self.requests.remove(&requester),
-        };
+    /// Replaces or deletes the request of a node, which may be addressed to another node than `me`.
+    pub(super) fn set(&mut self, me: PeerName, requester: PeerName, request: Option<RangeRequest>) {
+        self.requests.remove(&requester);
+        self.elsewhere.remove(&requester);
+        let Some(request) = request else { return };
+        let granter = PeerName::from_bytes(request.granter);
+        let parts = Vec::from_iter(request.pools.iter().filter_map(|pool| pool.within));
+        if granter == me {
+            self.requests.insert(requester, request);
+        } else if !parts.is_empty() {
+            self.elsewhere.insert(requester, (granter, parts));
+        }
+    }
+
+    /// Returns the requests for specific addresses between other nodes: the requester, the granter and the addresses.
+    pub(super) fn elsewhere(&self) -> impl Iterator<Item = (PeerName, PeerName, AddressRange)> {
+        self.elsewhere.iter().flat_map(|(requester, (granter, parts))| {
+            parts.iter().map(|part| (*requester, *granter, *part))
+        })
     }
 
     /// Returns all requests, served or not.

@@ -3,7 +3,12 @@
 
 use weft_crypto::PeerName;
 
-use super::{Ipam, Peer, orders::Removal, progress::Progress, wire::Trustee};
+use super::{
+    Ipam, Peer,
+    orders::Removal,
+    progress::Progress,
+    wire::{AddressRange, Trustee},
+};
 
 impl Ipam {
     /// Sets whether this node is expected to end without notice. If so, it names a trustee before it joins a ring.
@@ -42,6 +47,14 @@ impl Ipam {
     pub(super) fn receiver_for(&self, node: PeerName) -> PeerName {
         let own = self.trustee_of(self.config.name);
         own.filter(|_| self.trustee_of(node) != own).unwrap_or(node)
+    }
+
+    /// Returns the addresses that other nodes have requested from this node's wards, and will request here next (W2).
+    pub(super) fn passing_through(&self) -> impl Iterator<Item = AddressRange> {
+        self.incoming.elsewhere().filter_map(|(requester, granter, part)| {
+            let is_ward = self.trustee_of(granter) == Some(self.config.name);
+            (is_ward && self.reachable.contains(&requester)).then_some(part)
+        })
     }
 
     /// Returns a test for the nodes whose acknowledgement a removal does not need (W3).

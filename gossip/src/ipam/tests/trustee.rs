@@ -77,3 +77,27 @@ fn node_that_has_failed_before_it_answers_is_no_trustee() {
     world.sync_among(&[1, 2]);
     assert_eq!(world.hosts[1].ipam.trustee_of(name(2)), Some(name(1)));
 }
+
+#[test]
+fn trustee_does_not_return_to_a_ward_what_that_has_passed_on() {
+    for pods in 0..10 {
+        let mut world = World::founded(3, &["10.32.0.0/28"]);
+        world.hosts[2].ipam.set_ephemeral(true);
+        world.sync_among(&[0, 1]);
+        // Only the trustee has addresses for the ward.
+        for (host, count) in [(0, pods), (1, world.hosts[1].ipam.free(0))] {
+            (0..count).for_each(|pod| _ = world.request_any(host, &format!("any{pod}")));
+        }
+        world.sync_among(&[0, 2]);
+        world.sync_all();
+        let owned = world.hosts[2].ipam.owned();
+        assert!(owned > 0);
+        for pod in 0..owned {
+            let wanted = format!("{}/32", first_address_of(&world, 2));
+            let id = world.request_specific(1, &pod.to_string(), &[&wanted]);
+            world.sync_all();
+            assert_eq!(world.got(1, id).len(), 1);
+        }
+        assert_eq!(u64::from(world.hosts[2].ipam.ledger_len()), owned);
+    }
+}
