@@ -46,6 +46,14 @@ fn rare_histories_of_three_nodes_end_in_agreement() {
     }
 }
 
+/// A node restarts while it holds back a policy that an operator has signed.
+#[test]
+fn restart_applies_no_part_of_the_missed_changes() {
+    for seed in [2_683_830_417, 2_683_831_000] {
+        assert_eq!(play(1, &Options { seed, operators: true, ..Options::default() }), [""; 0]);
+    }
+}
+
 #[test]
 fn operators_change_no_verdict_and_revoked_nodes_stay_out() {
     let options = Options { operators: true, ..Options::default() };

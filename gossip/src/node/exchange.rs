@@ -256,9 +256,6 @@ impl Node {
         if rights.is_some() {
             self.set_rights(origin, rights, now);
         }
-        if record.key().kind.is_permanent() {
-            self.own.add_permanent(Arc::clone(&record));
-        }
         self.apply_or_hold(&record, held, sender, now);
         Ok((record, true))
     }

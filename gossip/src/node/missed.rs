@@ -116,7 +116,11 @@ impl Node {
         }
     }
 
+    /// A permanent record goes to the disk only now, because a restart applies all that are there.
     fn apply_stored(&mut self, record: &Arc<Record>, now: Time) {
+        if record.key().kind.is_permanent() {
+            self.own.add_permanent(Arc::clone(record));
+        }
         if record.key().kind == Kind::STATEMENT {
             self.apply_statement(record, now);
         } else {
