@@ -54,6 +54,14 @@ fn restart_applies_no_part_of_the_missed_changes() {
     }
 }
 
+/// After a lock, a neighbour refuses grants to a node that was left out, and lowers the watermark of their origin.
+#[test]
+fn missed_changes_do_not_wait_for_a_watermark_that_was_lowered() {
+    for seed in [2_683_831_150, 2_683_833_305] {
+        assert_eq!(play(1, &Options { seed, operators: true, ..Options::default() }), [""; 0]);
+    }
+}
+
 #[test]
 fn operators_change_no_verdict_and_revoked_nodes_stay_out() {
     let options = Options { operators: true, ..Options::default() };

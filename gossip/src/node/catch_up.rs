@@ -131,12 +131,13 @@ impl Node {
         let counts = |backlog: &&mut Backlog| !backlog.is_joining && backlog.awaited == 0;
         let Some(backlog) = self.backlog(with).filter(counts) else { return };
         let is_in = |mask: u32, origin| mask >> bucket_of(origin) & 1 == 1;
-        // The neighbour may have dropped an origin since.
-        backlog.entries.retain(|_, DigestEntry { origin, .. }| {
+        // The neighbour may have dropped an origin since, or lowered a watermark that this node can then never reach.
+        backlog.entries.retain(|_, DigestEntry { origin, watermark, .. }| {
             let listed = digest.entries.binary_search_by_key(origin, |it| it.origin).ok();
-            let is_listed =
-                listed.and_then(|at| digest.entries.get(at)).is_some_and(|it| !it.is_declined());
-            is_listed || digest.mask >> bucket_of(origin) & 1 == 1 && !digest.covers(origin)
+            let listed =
+                listed.and_then(|at| digest.entries.get(at)).filter(|it| !it.is_declined());
+            *watermark = listed.map_or(*watermark, |it| it.watermark.min(*watermark));
+            listed.is_some() || digest.mask >> bucket_of(origin) & 1 == 1 && !digest.covers(origin)
         });
         let new = digest
             .entries
