@@ -52,16 +52,18 @@ impl Mesh {
         std::array::from_fn(|policy| node?.object(&key(policy), self.now)?.body.first().copied())
     }
 
-    /// Runs an operation that must leave the policies of a host as they are.
+    /// Runs an operation that must leave the policies of a host as they are. It may only end the wait for missed changes, as
+    /// the revocation of their sender does. A restart must not apply them.
     pub(super) fn unchanged(
         &mut self,
         on: usize,
         operation: impl FnOnce(&mut Self) -> Result<(), String>,
     ) -> Result<(), String> {
-        let before = self.policies(on);
+        let holds = |mesh: &Self| mesh.hosts[on].node.as_ref().is_some_and(Node::holds_changes);
+        let (before, has_held, starts) = (self.policies(on), holds(self), self.hosts[on].starts);
         operation(self)?;
         let after = self.policies(on);
-        if before == after {
+        if before == after || has_held && !holds(self) && self.hosts[on].starts == starts {
             return Ok(());
         }
         Err(format!("the operation changed the policies of h{on} from {before:?} to {after:?}"))

@@ -43,7 +43,7 @@ pub(super) struct MemberHost {
     shown: Vec<Certificate>,
     disk: Option<Saved>,
     peer_records: Vec<Vec<u8>>,
-    starts: u64,
+    pub(super) starts: u64,
 }
 
 impl MemberHost {
