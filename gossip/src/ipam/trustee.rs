@@ -35,7 +35,8 @@ impl Ipam {
     /// Names a trustee if this node needs one, before it asks `granter` for addresses (W1).
     pub(super) fn name_trustee(&mut self, granter: PeerName) {
         if self.is_ephemeral && self.own_ring.is_none() && !self.is_trustee_final {
-            let theirs = self.trustee_of(granter);
+            // Nobody could remove a trustee that the granter has invented.
+            let theirs = self.trustee_of(granter).filter(|trustee| self.takes_part(*trustee));
             // A ward may answer this request at any later time, and relies on the name.
             self.is_trustee_final = theirs.is_some();
             let named = Trustee(theirs.or(Some(granter)));

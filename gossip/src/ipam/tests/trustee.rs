@@ -101,3 +101,13 @@ fn trustee_does_not_return_to_a_ward_what_that_has_passed_on() {
         assert_eq!(u64::from(world.hosts[2].ipam.ledger_len()), owned);
     }
 }
+
+#[test]
+fn invented_trustee_is_not_inherited() {
+    let mut world = World::founded(2, &["10.32.0.0/21"]);
+    world.hosts[1].ipam.set_ephemeral(true);
+    world.hosts[0].records.allocator.as_mut().unwrap().trustee = Trustee(Some(name(9)));
+    world.hosts[1].ipam.handle_reachable(&[name(0)].into(), world.now);
+    world.deliver(0, 1);
+    assert_eq!(world.hosts[1].ipam.trustee_of(name(1)), Some(name(0)));
+}
