@@ -28,8 +28,9 @@ esac
 TOOLS = ["test --only install", "test --only capabilities", "test --only apiserver", "test --only build", "package --arch all --tools"]
 WRITE_FIXTURES = "cargo test --locked --workspace --test lab -- contract:: stored_data::"
 PACKAGE = f"package --arch all --tag v{NEW}"
+SEEDS = ["seeds-hosts", "seeds-compose", "seeds-engine", "seeds-rest"]
 AFTER_REVIEW = {"date", "lint", "tag", "package", "record"}
-SKIP_MOST = [f"--skip={it}" for it in ("advisories", "unretried", "seeds", "long", "k*", "bench-*", "review")]
+SKIP_MOST = [f"--skip={it}" for it in ("advisories", "unretried", "seeds-*", "long", "k*", "bench-*", "review")]
 
 
 class Checkout:
@@ -108,7 +109,9 @@ class Steps(unittest.TestCase):
         self.assertEqual(FIRST_RUN.returncode, 3, FIRST_RUN.stderr)
         self.assertEqual(FIRST_RUN.calls, [
             *TOOLS, "cargo update --quiet --workspace", "cargo update --quiet --workspace --manifest-path fuzz/libfuzzer/Cargo.toml",
-            "test --only advisories", WRITE_FIXTURES, "test", "test --long --no-seeds --only tests", "test --seeds", "test --only long",
+            "test --only advisories", WRITE_FIXTURES, "test",
+            "test --seeds --filter binary(lab) - test(/^runtimes::/)", "test --seeds --filter binary(lab) & test(/^runtimes::/)",
+            "test --seeds --filter not binary(lab)", "test --only seeds", "test --only long", "test --long --no-seeds --only tests",
             "test --cluster docs", "test --cluster nat", "kernels --update-docs", "bench mesh --update-docs", "bench tcp --update-docs"])
         self.assertEqual(WAITING.steps("open"), AFTER_REVIEW)
 
@@ -144,7 +147,7 @@ class Steps(unittest.TestCase):
 
     def test_change_outdates_just_the_steps_that_read_the_file(self):
         benchmarks = {"bench-mesh", "bench-tcp"}
-        tests = {"version", "advisories", "fixtures", "test", "unretried", "seeds", "long"}
+        tests = {"version", "advisories", "fixtures", "test", "unretried", *SEEDS, "long"}
         clusters = {"kube-docs", "kube-nat"}
         everything = tests | benchmarks | clusters | {"kernels"}
         checkout = Checkout(WAITING)
@@ -183,8 +186,9 @@ class Steps(unittest.TestCase):
         result = checkout.release(NEW, *SKIP_MOST)
         self.assertEqual(result.returncode, 0, result.stderr)
         self.assertNotEqual(checkout.read(f"{FIXTURES}/contract.txt"), WAITING.read(f"{FIXTURES}/contract.txt"))
-        self.assertNotIn("test --seeds", result.calls)
-        self.assertIn("left out: advisories unretried seeds long kube-docs kube-nat kernels bench-mesh bench-tcp", checkout.git("cat-file", "tag", f"v{NEW}"))
+        self.assertNotIn("test --only seeds", result.calls)
+        self.assertIn(f"left out: advisories {' '.join(SEEDS)} long unretried kube-docs kube-nat kernels bench-mesh bench-tcp",
+                      checkout.git("cat-file", "tag", f"v{NEW}"))
 
     def test_edit_during_a_step_gives_no_pass(self):
         checkout = Checkout(WAITING)
