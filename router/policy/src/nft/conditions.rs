@@ -54,7 +54,7 @@ impl<'a> Compiler<'a> {
         own: Option<&'a str>,
         place: Place<'_>,
     ) -> Vec<Vec<Match>> {
-        let (fixed, named) = ports(rule);
+        let (fixed, named) = ports(rule, own.is_none());
         let whose = match place {
             Place::Forward(Direction::Ingress) => Named::Local,
             Place::Forward(Direction::Egress) | Place::Sender => Named::Everywhere,
@@ -244,7 +244,9 @@ impl<'a> Compiler<'a> {
 
 /// Returns the ports of a rule: the numbered ones as one match for each protocol (`None` means any port of any
 /// protocol), and the named ones.
-fn ports(rule: &Rule) -> (Vec<Option<Match>>, PortNames<'_>) {
+///
+/// In a tier, each range is a match of its own. The kernel may miss the intervals of a new set, which would lift a `Deny`.
+fn ports(rule: &Rule, is_in_tier: bool) -> (Vec<Option<Match>>, PortNames<'_>) {
     if rule.ports.is_empty() {
         return (vec![None], PortNames::new());
     }
@@ -264,9 +266,12 @@ fn ports(rule: &Rule) -> (Vec<Option<Match>>, PortNames<'_>) {
         }
         if all {
             fixed.push(Some(Match::Protocol(protocol)));
-        } else if !ranges.is_empty() {
-            fixed.push(Some(Match::Ports(protocol, merged(ranges))));
+            continue;
         }
+        let (apart, together): (Vec<_>, Vec<_>) =
+            merged(ranges).into_iter().partition(|(first, last)| is_in_tier && first != last);
+        fixed.extend((!together.is_empty()).then_some(Some(Match::Ports(protocol, together))));
+        fixed.extend(apart.into_iter().map(|range| Some(Match::Ports(protocol, vec![range]))));
     }
     (fixed, named)
 }

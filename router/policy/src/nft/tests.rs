@@ -236,6 +236,33 @@ fn reused_address_gets_the_class_of_its_new_pod() {
 }
 
 #[test]
+fn ports_of_a_tier_need_no_set_of_intervals() {
+    let manifest = "
+apiVersion: policy.networking.k8s.io/v1alpha2
+kind: ClusterNetworkPolicy
+metadata: {name: t}
+spec:
+  tier: Admin
+  priority: 0
+  subject: {namespaces: {}}
+  egress:
+  - action: Deny
+    to: [{networks: [192.0.2.0/24]}]
+    protocols:
+    - tcp: {destinationPort: {number: 22}}
+    - tcp: {destinationPort: {range: {start: 90, end: 99}}}
+    - tcp: {destinationPort: {number: 443}}
+";
+    let mut cluster = example();
+    cluster.add(parse("test", manifest).unwrap().objects).unwrap();
+    let script = compile(&cluster).transaction_from(None).to_string();
+    let denials = script.lines().filter(|line| line.contains("\"t egress[0]"));
+    let ports = denials.filter_map(|line| line.split_once("dport ")?.1.split_once(" ip daddr"));
+    let ports: BTreeSet<_> = ports.map(|(ports, _)| ports).collect();
+    assert_eq!(ports, ["90-99", "{ 22, 443 }"].into());
+}
+
+#[test]
 fn pass_rule_skips_the_rest_of_its_tier() {
     use crate::{Rule, Selector, Tier, TierAction, TierPolicy, TierRule};
     let mut cluster = example();
