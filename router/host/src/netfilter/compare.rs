@@ -6,8 +6,8 @@ use std::io;
 use weft_policy::nft::{Action, Ruleset, Table, TableId};
 
 use super::content::{self, Fingerprint};
-use super::netlink::{ACK, Netfilter, Request, array, name, number};
-use super::objects::{self, GENERATION, GET_TABLE, TABLE, TABLE_FLAGS, expressions};
+use super::netlink::{Netfilter, Request, array, number};
+use super::objects::{self, GENERATION, expressions};
 
 /// Messages and attributes of `linux/netfilter/nf_tables.h`.
 const GET_GENERATION: u8 = 16;
@@ -103,17 +103,10 @@ pub(crate) fn counters(
 
 /// Returns the rules in a table, or why the table is not in force.
 fn rules(netlink: &mut Netfilter, table: &TableId) -> io::Result<Result<Rules, &'static str>> {
-    let request = Request::tables(GET_TABLE, ACK, table.family as u8);
-    let mut flags = None;
-    let found = netlink.ask(&request.attribute(TABLE, &name(table.name)), |message| {
-        flags = flags.or(number(message, TABLE_FLAGS));
-    });
-    match found {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Err("was removed")),
-        outcome => outcome?,
-    }
-    if flags.is_some_and(|flags| flags & DORMANT != 0) {
-        return Ok(Err("was disabled"));
+    match objects::table_flags(netlink, table)? {
+        None => return Ok(Err("was removed")),
+        Some(flags) if flags & DORMANT != 0 => return Ok(Err("was disabled")),
+        Some(_) => {}
     }
     let mut rules = Rules::new();
     objects::chains(netlink, table, |chain, _| drop(rules.insert(chain, Vec::new())))?;

@@ -1,13 +1,12 @@
 //! Compares the content of a table in the kernel with what was installed.
 //!
-//! Elements of plain sets are compared with the desired ones. That is impossible for rules and intervals, because only
-//! `nft` knows their encoding. So they are read back right after `nft` has written them, and later compared with that
-//! [`Fingerprint`].
+//! Elements of plain sets are compared with the desired ones. Only `nft` knows the encoding of rules. So these and the
+//! intervals are read back right after `nft` has written them, and later compared with that [`Fingerprint`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use weft_policy::nft::{Set, Table, TableId};
 
@@ -39,7 +38,7 @@ impl Fingerprint {
                 expressions(message).filter(|(name, _)| *name != b"counter\0").collect();
             constant.hash(parts.entry(format!("chain {chain}")).or_default());
         })?;
-        for set in table.sets.iter().filter(|(_, set)| has_intervals(set)).map(|(name, _)| name) {
+        for (set, _) in table.sets.iter().filter(|(_, set)| has_intervals(&set.kind)) {
             elements(netlink, table.id, set)?.hash(parts.entry(format!("set {set}")).or_default());
         }
         Ok(Self(parts.into_iter().map(|(part, hasher)| (part, hasher.finish())).collect()))
@@ -52,8 +51,8 @@ pub(crate) fn difference(
     table: &Table,
     installed: Option<&Fingerprint>,
 ) -> io::Result<Option<String>> {
-    for (name, set) in table.sets.iter().filter(|(_, set)| !is_dynamic(set) && !has_intervals(set))
-    {
+    let is_plain = |set: &Set| !is_dynamic(set) && !has_intervals(&set.kind);
+    for (name, set) in table.sets.iter().filter(|(_, set)| is_plain(set)) {
         let wanted = set.elements.iter().map(|(key, value)| Element {
             key: register(key).unwrap_or_default(),
             value: value.as_ref().map(encode).unwrap_or_default(),
@@ -120,11 +119,42 @@ pub(crate) fn entries(
     Ok(elements(netlink, table, map)?.into_iter().map(|it| (it.key, it.value)).collect())
 }
 
+/// An element of a set of address intervals, with its value in a map.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Interval {
+    pub(super) first: IpAddr,
+    pub(super) last: IpAddr,
+    pub(super) value: Vec<u8>,
+}
+
+/// Returns the elements of such a set. The kernel stores the first address of each, and the one after its last, if there is one.
+pub(super) fn intervals(
+    netlink: &mut Netfilter,
+    table: &TableId,
+    set: &str,
+) -> io::Result<BTreeSet<Interval>> {
+    let all = elements(netlink, table, set)?;
+    let bounds: BTreeSet<_> = all.iter().filter_map(|it| ip_from(&it.key)).collect();
+    let interval = |start: Element| {
+        let first = ip_from(&start.key)?;
+        let last = match (first, bounds.range(first..).nth(1)) {
+            (_, Some(IpAddr::V4(next))) => Ipv4Addr::from(next.to_bits().wrapping_sub(1)).into(),
+            (_, Some(IpAddr::V6(next))) => Ipv6Addr::from(next.to_bits().wrapping_sub(1)).into(),
+            (IpAddr::V4(_), None) => Ipv4Addr::from(u32::MAX).into(),
+            (IpAddr::V6(_), None) => Ipv6Addr::from(u128::MAX).into(),
+        };
+        Some(Interval { first, last, value: start.value })
+    };
+    let starts = all.into_iter().filter(|it| it.flags.iter().all(|byte| *byte == 0));
+    Ok(starts.filter_map(interval).collect())
+}
+
 /// Returns whether the kernel itself adds the elements of a set.
 fn is_dynamic(set: &Set) -> bool {
     set.kind.contains("flags dynamic")
 }
 
-fn has_intervals(set: &Set) -> bool {
-    set.kind.contains("flags interval")
+/// Returns whether a set of this [kind](Set::kind) has intervals.
+pub(super) fn has_intervals(kind: &str) -> bool {
+    kind.contains("flags interval")
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `netlink`, `objects`, `expressions`, `listener` | messages to and from netfilter |
 //! | `transaction` | executes a transaction, with netlink or the program `nft` |
+//! | `staging` | puts sets of intervals into the kernel before their rules |
 //! | `monitor` | learns of the transactions of other software |
 //! | `compare`, `content` | finds their changes of chains, and of rules and elements; reads the counters of the rules |
 //! | `conntrack`, `flow` | lists and deletes tracked flows; finds a single one |
@@ -17,4 +18,5 @@ pub(crate) mod listener;
 pub(crate) mod monitor;
 pub(crate) mod netlink;
 pub(crate) mod objects;
+pub(crate) mod staging;
 pub(crate) mod transaction;

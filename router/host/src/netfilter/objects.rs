@@ -5,7 +5,9 @@ use std::io;
 use ipnet::IpNet;
 use weft_policy::nft::TableId;
 
-use super::netlink::{DUMP, Netfilter, Request, attributes, find, ip_from, name, number, text};
+use super::netlink::{
+    ACK, DUMP, Netfilter, Request, attributes, find, ip_from, name, number, text,
+};
 
 pub(crate) const GET_TABLE: u8 = 1;
 pub(crate) const GET_CHAIN: u8 = 4;
@@ -30,6 +32,19 @@ pub(crate) fn table_names(netlink: &mut Netfilter, family: u8) -> Vec<String> {
     let _ = netlink
         .ask(&Request::tables(GET_TABLE, DUMP, family), |table| names.push(text(table, TABLE)));
     names
+}
+
+/// Returns the flags of a table, if it exists.
+pub(crate) fn table_flags(netlink: &mut Netfilter, table: &TableId) -> io::Result<Option<u32>> {
+    let request = Request::tables(GET_TABLE, ACK, table.family as u8);
+    let mut flags = None;
+    let found = netlink.ask(&request.attribute(TABLE, &name(table.name)), |message| {
+        flags = flags.or(number(message, TABLE_FLAGS));
+    });
+    match found {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        outcome => outcome.map(|()| Some(flags.unwrap_or_default())),
+    }
 }
 
 /// Passes the name and the message of each chain of a table to `each`.

@@ -80,20 +80,14 @@ impl NftError {
     }
 }
 
-/// Executes the transactions in their order as one: completely or not at all. Returns whether `nft` was needed.
-pub(crate) fn execute(
-    netlink: &mut Netfilter,
-    transactions: &[Transaction],
-) -> Result<bool, NftError> {
-    if let Some(batch) = batch(transactions) {
-        match if batch.is_empty() { Ok(()) } else { netlink.commit(&batch) } {
-            Ok(()) => return Ok(false),
-            Err(error) => {
-                debug!(%error, "the kernel refused a batch of elements, falling back to nft");
-            }
-        }
-    }
-    run(&transactions.iter().map(Transaction::to_string).collect::<String>()).map(|()| true)
+/// Executes transactions that change only a few elements, completely or not at all. Returns whether that has worked.
+pub(crate) fn try_batch(netlink: &mut Netfilter, transactions: &[Transaction]) -> bool {
+    let Some(batch) = batch(transactions) else { return false };
+    let outcome = if batch.is_empty() { Ok(()) } else { netlink.commit(&batch) };
+    let report = |error: &io::Error| {
+        debug!(%error, "the kernel refused a batch of elements, falling back to nft");
+    };
+    outcome.inspect_err(report).is_ok()
 }
 
 /// Returns whether a set of the kernel has an element with this key.

@@ -12,6 +12,7 @@ use crate::netfilter::compare;
 use crate::netfilter::content::Fingerprint;
 use crate::netfilter::netlink::Netfilter;
 use crate::netfilter::objects::table_names;
+use crate::netfilter::staging;
 use crate::netfilter::transaction::{self, NftError};
 
 /// The desired content of a table that only exists sometimes. `None` deletes it.
@@ -120,10 +121,13 @@ impl Store {
     /// Executes transactions. Returns whether `nft` was needed.
     pub(super) fn execute(&mut self, transactions: &[Transaction]) -> Result<bool, NftError> {
         let before = self.generation();
-        let has_run_nft = transaction::execute(&mut self.netlink, transactions)?;
-        // With more than one transaction, another program may have interfered. The next check will show it.
+        let has_run_nft = !transaction::try_batch(&mut self.netlink, transactions);
+        let count =
+            if has_run_nft { staging::execute(&mut self.netlink, transactions)? } else { 1 };
+        // With further transactions, another program may have interfered. The next check will show it.
         let after = self.generation();
-        let own = before.zip(after).is_some_and(|(before, after)| after.wrapping_sub(before) <= 1);
+        let own =
+            before.zip(after).is_some_and(|(before, after)| after.wrapping_sub(before) <= count);
         self.intact = after.filter(|_| own && self.intact == before);
         Ok(has_run_nft)
     }

@@ -1,5 +1,6 @@
 //! Tests with the kernel, each in its own network namespace. They need root, `nft`, `conntrack`, `ip` and `socat`.
 
+mod intervals;
 mod ports;
 mod transaction;
 
