@@ -34,10 +34,20 @@ fn routes(survey: &mut Survey<'_>) {
 fn exits(survey: &mut Survey<'_>) {
     const ADD: &str = r#"{"name": "out", "exit": {"namespace": "shop", "labels": {"tier": "db"}, "via": ["h2"]}}"#;
     const PINNED: [&str; 6] = [".name", ".namespace", ".labels", ".nickname", ".state", ".pods"];
+    let lab = survey.lab;
+    // The evidence is null until the exit's node has judged its uplink, and null has no type.
+    let await_evidence = || {
+        lab.await_json(1, &["exit", "list", "--json"], "evidence from h2", |exits| {
+            let health = &exits[0]["nodes"][0]["health"];
+            ["IPv4", "IPv6"].iter().all(|family| health[family]["evidence"].is_string())
+        })
+    };
     survey.change(probe("weft exit add out --via h2 --namespace shop --label tier=db"));
+    await_evidence();
     survey.read(probe("weft exit list --json").pin(&PINNED));
     survey.change(probe("weft exit remove out"));
     survey.change(probe("POST /v1/exits").input(ADD).pin(&[".outcome"]));
+    await_evidence();
     survey.read(probe("GET /v1/exits").pin(&PINNED));
     let remove = probe("POST /v1/exits").when("remove").input(r#"{"name": "out", "exit": null}"#);
     survey.change(remove.pin(&[".outcome"]));
