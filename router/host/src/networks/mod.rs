@@ -177,6 +177,10 @@ impl RoutesAndRules {
             let sites = state.sites.iter().flat_map(|it| &it.own);
             let sites = sites.filter(|it| it.addr().is_ipv4() == range.addr().is_ipv4());
             self.rules.extend(sites.flat_map(|site| rules::for_site(*site, first)));
+            let aliases = state.gateway_to.iter().filter_map(|it| Some((it.network, it.alias?)));
+            let aliases = aliases.filter(|(it, _)| it.addr().is_ipv4() == range.addr().is_ipv4());
+            self.rules
+                .extend(aliases.map(|(network, alias)| rules::for_alias(network, alias, first)));
         }
         let nodes = state.nodes.iter().flat_map(|it| &it.others).map(|it| IpNet::from(*it));
         let old = state.old.iter().flat_map(|it| &it.ranges).copied();

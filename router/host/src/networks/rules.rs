@@ -114,6 +114,15 @@ pub(super) fn for_site(site: IpNet, first: u32) -> [RuleMessage; 4] {
     ]
 }
 
+/// Returns the rule for the host's own packets from a network to its alias. An ICMP error about a translated packet is one, and
+/// quotes that packet. After a flush of nftables, nothing translates it back.
+pub(super) fn for_alias(network: IpNet, alias: IpNet, first: u32) -> RuleMessage {
+    let mut rule = from(network, first, Some(NETWORKS_TABLE));
+    rule.attributes.push(RuleAttribute::Destination(alias.addr()));
+    rule.header.dst_len = alias.prefix_len();
+    rule
+}
+
 /// Returns the rule for Pods that take an exit. It spares the packets that nftables has marked as replies.
 pub(super) fn for_exit(pods: IpNet, first: u32, bridge: &str) -> RuleMessage {
     let mut rule = from(pods, first + AFTER_GUARDS + 1, Some(EXIT_TABLE));
@@ -146,7 +155,7 @@ pub(super) fn for_longer_routes(range: IpNet, first: u32, table: u32) -> RuleMes
 
 /// Returns whether a rule is one of these two.
 pub(super) fn is_for_range(rule: &RuleMessage) -> bool {
-    is_own(rule) && rule.header.dst_len > 0
+    is_own(rule) && rule.header.dst_len > 0 && rule.header.src_len == 0
 }
 
 /// Returns the rules that put the guards of LANs between the other routes of the main table and its default routes.

@@ -292,6 +292,21 @@ fn hosts_own_ipv6_socket_leaves_the_guard_when_its_route_returns() {
     arrives(3);
 }
 
+/// The host sends such a packet as an ICMP error about a translated one, which it quotes.
+#[test]
+fn packets_of_a_gateway_to_its_own_alias_do_not_take_the_uplink() {
+    let lab = Lab::pair("ownalias", &DUAL_STACK);
+    lab.lan(1, "device", &[LAN[0], ["fd01::1/64", "fd01::50/64"]]);
+    lab.command(1, "route add 192.168.7.0/24 --as 192.168.9.0/24");
+    lab.command(1, "route add fd01::/64 --as fd09::/64");
+    lab.await_routes(1, &["active"; 2]);
+    lab.settle(1);
+    for (from, to) in [("192.168.7.1", "192.168.9.50"), ("fd01::1", "fd09::50")] {
+        let route = lab.shell(1, &format!("ip route get {to} from {from}"));
+        assert!(route.contains(" dev weft "), "{route}");
+    }
+}
+
 /// The alias has become the prefix of another LAN. The streams begin before the daemon repairs the rules.
 #[test]
 fn streams_lose_an_old_alias_that_a_firewall_has_restored() {
