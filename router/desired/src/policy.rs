@@ -33,7 +33,7 @@ pub struct PolicyState {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Basis {
     /// The data is from the disk, and current data is expected soon. If an earlier daemon has left its rules, they
-    /// stay, and the request gets no result.
+    /// stay, and the request gets no result. If a flush has removed them, its latches stay closed.
     Provisional,
     /// The data is from the disk, and may be older than the rules of an earlier daemon. Connections that those rules
     /// allowed are not cut.

@@ -199,6 +199,10 @@ impl Kernel {
     /// Updates the latches. The rules that open them come first and go last.
     fn update_latches(&mut self) -> Result<(), NftError> {
         let Some(Installed { state, ruleset, .. }) = &self.installed else { return Ok(()) };
+        // After a crash, the disk may lack the policy for which the last daemon has set a latch.
+        if state.basis == Basis::Provisional {
+            return Ok(());
+        }
         self.latches.want(&self.options.bridge, state, ruleset, is_rp_filter_strict());
         if !self.latches.are_wanted() {
             self.latches.apply(Instant::now());

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use weft_desired::host::HostState;
 use weft_desired::networks::NetworkState;
-use weft_desired::policy::PolicyState;
+use weft_desired::policy::{Basis, PolicyState};
 use weft_layout::rules::NAT;
 use weft_netio::netns::Netns;
 use weft_policy::nft::{Gateway, Port, Ruleset};
@@ -138,6 +138,42 @@ fn all_tables_return_in_one_transaction() {
         let before = generation();
         kernel.enforce(state).unwrap();
         assert_eq!((shell("nft list tables").lines().count(), generation() - before), (4, 1));
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn latches_stay_closed_while_newer_policies_are_expected() {
+    let manifests = "
+{apiVersion: v1, kind: Pod, metadata: {name: a, namespace: x}, status: {podIP: 10.32.0.1}}
+---
+{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: q, namespace: x}, spec: {podSelector: {}}}
+";
+    let mut isolated = PolicyState::default();
+    isolated.cluster.add(parse("test", manifests).unwrap().objects).unwrap();
+    isolated.cluster.pods.iter_mut().for_each(|pod| Arc::make_mut(pod).node = Some(String::new()));
+    let addresses = [IpAddr::from([10, 32, 0, 1])].into();
+    let (mac, prefixes) = ([0x0a, 0x58, 10, 32, 0, 1], BTreeSet::new());
+    let port =
+        Port { mac, addresses, prefixes, external: false, is_wired: true, is_chained: false };
+    isolated.ports.insert("wv0".to_owned(), port);
+    let open = PolicyState { ports: isolated.ports.clone(), ..PolicyState::default() };
+    alone(|| {
+        shell("ip link add wv0 type veth peer name eth0");
+        let is_latched = || !shell("tc filter show dev wv0 egress").is_empty();
+        let is_opened = || shell("nft list tables").contains("weft_latch");
+        for (saved, stays) in [(&isolated, true), (&open, false)] {
+            kernel().enforce(Arc::new(isolated.clone())).unwrap();
+            nft("flush ruleset").unwrap();
+            let mut next = kernel();
+            for (basis, expected) in
+                [(Basis::Provisional, (true, false)), (Basis::Stored, (stays, stays))]
+            {
+                next.enforce(Arc::new(PolicyState { basis, ..saved.clone() })).unwrap();
+                next.apply_latches(true);
+                assert_eq!((is_latched(), is_opened()), expected, "{basis:?}");
+            }
+        }
     });
 }
 
