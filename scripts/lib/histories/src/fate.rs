@@ -100,6 +100,11 @@ impl Model {
         is_selected.then(|| exit.via.clone())
     }
 
+    /// Returns whether a flush has closed a host for a flow.
+    pub fn is_latched(&self, flow: Flow, host: Host) -> bool {
+        self.lacks_rules(host) && self.is_guarded(flow, host, false)
+    }
+
     /// Returns the limits of one of the [`Self::flows`].
     pub fn limits(&self, flow: Flow) -> Limits {
         let host = self.entry(flow);
@@ -113,8 +118,7 @@ impl Model {
         if let Target::ClosedGateway(gateway) = flow.to {
             denied_at.insert(gateway);
         }
-        let is_closed = |end: &Host| self.lacks_rules(*end) && self.is_guarded(flow, *end, false);
-        denied_at.extend(HOSTS.into_iter().filter(is_closed));
+        denied_at.extend(HOSTS.into_iter().filter(|end| self.is_latched(flow, *end)));
         let is_secret = |uplink: &Host| match flow.to {
             _ if self.mesh.trusted && *uplink != EDGE => false,
             Target::Pod(_) | Target::Group(_) | Target::Host(_) => flow.from != Sender::Device,

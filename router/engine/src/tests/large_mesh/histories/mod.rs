@@ -38,7 +38,7 @@ use super::*;
 const SETTLING: Duration = Duration::from_secs(90);
 
 /// Seeds whose histories contain something rare.
-const RARE_SEEDS: [u64; 7] = [
+const RARE_SEEDS: [u64; 8] = [
     // A late probe arrives in a stream that was given up.
     6458,
     // The route around a lossy link needs two relays.
@@ -53,6 +53,8 @@ const RARE_SEEDS: [u64; 7] = [
     640_790_391_276,
     // The preferred gateway is not exposed, has lost its LAN, and knows no machine to ask.
     931_231_186_725,
+    // A crash loses a new policy, and a flush its rules.
+    341_679_846_694,
 ];
 
 type Outcome<T = ()> = Result<T, (Fault, String)>;
