@@ -176,7 +176,9 @@ impl Node {
             // The reply will not raise the watermark, and a long history must not start over.
             Some(if self.has_long_history(origin) { ours.newest } else { ours.watermark })
         } else {
-            None
+            // The neighbour may have what this node lacks, although its watermark is lower.
+            let has_gap = ours.watermark < ours.newest && theirs.newest == ours.newest;
+            (has_gap && !self.has_long_history(origin)).then_some(ours.watermark)
         }
     }
 

@@ -178,6 +178,21 @@ fn nodes_agree_about_a_dead_node_although_none_has_all_its_records() {
 }
 
 #[test]
+fn gap_is_filled_by_a_neighbour_with_a_lower_watermark() {
+    let mut mesh = full_mesh(3);
+    let ([origin, neighbour], now) = ([0, 1].map(|at| mesh.nodes[at].name), mesh.now);
+    let node = &mut mesh.nodes[2];
+    let complete = node.store.entry(origin).watermark;
+    let late = Record::sign(&identity(1), Key::of(Kind(1001)), complete + 2, Some(vec![1]));
+    deliver(node, origin, delta(complete + 1, &[&late]), now).unwrap();
+    let ours = node.store.entry(origin);
+    assert_eq!((ours.watermark, ours.newest), (complete, complete + 2));
+    let theirs = DigestEntry { watermark: complete - 1, fingerprint: !ours.fingerprint, ..ours };
+    deliver(node, neighbour, Message::Announcement(vec![theirs]), now).unwrap();
+    assert_eq!(asked(node, now + REQUEST_DELAY), [neighbour]);
+}
+
+#[test]
 fn metered_node_ends_its_pause_for_a_gap_but_not_for_other_records() {
     let mut mesh = full_mesh(2);
     mesh.nodes[0].set_uplink(Vec::new(), &[], true, mesh.now);
