@@ -182,13 +182,13 @@ impl Flow {
             return false;
         }
         // The kernel refuses to clear the two bits that a packet may set meanwhile.
-        let status = (self.status | SEEN_REPLY | ASSURED | ENDING).to_be_bytes();
+        let status = (self.status | SEEN_REPLY | ENDING).to_be_bytes();
         let change = self.request(NEW).attribute(STATUS, &status);
         // This fails if the timeout is fixed already. A packet can also renew it just before it is.
         let _ = netlink.ask(&change.attribute(TIMEOUT, &seconds.to_be_bytes()), |_| {});
         let mut now = None;
         let _ = netlink.ask(&self.request(GET), |message| now = read(message));
-        now.is_some_and(|it| it.status & ENDING != 0 && it.expires <= BLOCKING_TIME)
+        now.is_some_and(|it| is_ending(it.status) && it.expires <= BLOCKING_TIME)
             || self.replace(netlink, [&self.original, &self.reply], seconds)
     }
 
@@ -411,6 +411,11 @@ impl Conntrack {
         self.delete(Some(&port.addresses), |flow| doomed.contains(&flow.id))?;
         Ok(Some((port, flows.len())))
     }
+}
+
+/// Returns whether the daemon has ended the flow with this status.
+fn is_ending(status: u32) -> bool {
+    status & ENDING == ENDING
 }
 
 /// An end of a tuple.

@@ -29,8 +29,11 @@ pub struct Gateway {
     pub exposed_to: Vec<IpNet>,
 }
 
-/// The status bit of a tracked UDP flow that the daemon has ended (`IPS_FIXED_TIMEOUT`). Its packets are dropped until it expires.
-pub const ENDING: u32 = 0x400;
+/// The status bits of a tracked UDP flow that the daemon has ended. Its packets are dropped until it expires.
+///
+/// They are `IPS_FIXED_TIMEOUT` and `IPS_ASSURED`. The kernel itself sets the first one, but never the second, for a packet
+/// whose translation clashes with that of an earlier one, as a resolver's two queries to a Service can.
+pub const ENDING: u32 = 0x404;
 
 impl Ruleset {
     /// Adds the rules for packets that do not come from the bridge. `external` has the addresses of Pods that other
@@ -81,19 +84,17 @@ impl Ruleset {
             admit.push(format!("{} saddr {to} return", FamilyWords::of(to.addr()).ip));
         }
 
+        let goes_on = format!("ct state established ct status & {ENDING:#x} != {ENDING:#x}");
         for name in [BASE, TO_HOST, OUTPUT] {
-            let ending = format!("ct status & {ENDING:#x} != 0 jump ending");
+            let ending = format!("ct status & {ENDING:#x} == {ENDING:#x} jump ending");
             self.add(name, Stage::Ending, self.chains.contains_key(name).then_some(ending));
         }
         self.add(BASE, Stage::Origin, [format!("{foreign} jump from_outside")]);
         // Packets for a receiver have a priority.
-        let usual = format!("ct state established ct status & {ENDING:#x} == 0 meta priority none");
+        let usual = format!("{goes_on} meta priority none");
         self.add(BASE, Stage::Usual, [format!("{usual} iifname \"{bridge}\" accept")]);
         // The packets of VXLAN are not tracked. The table at the ports gives them this priority.
-        let own = [
-            format!("ct state established ct status & {ENDING:#x} == 0 accept"),
-            "meta priority 1a7f:10 accept".to_owned(),
-        ];
+        let own = [format!("{goes_on} accept"), "meta priority 1a7f:10 accept".to_owned()];
         if self.chains.contains_key(OUTPUT) {
             self.add(OUTPUT, Stage::Usual, own);
         }

@@ -1,8 +1,10 @@
 //! Connections to a Service. A node translates the Service's address and port before it applies policies.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 
 use super::cluster::{Cluster, PODS, X, Y};
+use crate::harness::{PATIENCE, eventually};
+use crate::outside::{bind, counted};
 use crate::probe::{Attempt, Family, Kind, assert_verdicts};
 
 /// The Service's addresses and port, which no Pod has. The Service leads to port 80 of x/b.
@@ -54,6 +56,56 @@ fn policies_apply_to_the_pods_behind_a_service_and_their_ports() {
                 assert_verdicts(&cluster.ask(&attempts), &expected, &what);
             }
         }
+    }
+}
+
+/// A resolver sends two queries from one port. While the first one waits for a MAC address, it is not tracked yet, so the
+/// second one can get another endpoint.
+#[test]
+fn queries_from_one_port_are_answered_by_different_endpoints() {
+    const CLIENT: usize = 2;
+    let mut cluster = Cluster::up("queries");
+    translate(&cluster);
+    cluster.set_policies(&[(Y, "{podSelector: {}, policyTypes: [Ingress]}".to_owned())]);
+    let lab = &cluster.lab;
+    let netns = |pod: usize| cluster.netns(PODS[pod].0, PODS[pod].1, PODS[pod].2);
+    let receive = |what: &str, socket: &UdpSocket| {
+        let mut buffer = [0; 2];
+        eventually(what, PATIENCE, || socket.recv_from(&mut buffer).map_err(|it| it.to_string()))
+    };
+    for (family, address) in ADDRESSES {
+        let service = SocketAddr::new(address.parse().expect("an address"), 53);
+        let backend = cluster.address(BACKEND, family);
+        let ip = if backend.is_ipv4() { "ip" } else { "ip6" };
+        // The length of a query chooses the endpoint.
+        let endpoints = [1, 2].map(|length: u16| {
+            let (to, length) = (SocketAddr::new(backend, 5300 + length), 8 + length);
+            let rule =
+                format!("{ip} daddr {address} udp length {length} counter dnat {ip} to {to}");
+            lab.shell(2, &format!("nft 'add rule inet service to {rule}'"));
+            bind(&netns(BACKEND), backend, to.port())
+        });
+        let translated = || counted(lab, 2, "inet service to");
+        let (client, before) =
+            (bind(&netns(CLIENT), cluster.address(CLIENT, family), 0), translated());
+        lab.shell(2, &format!("ip neigh replace {backend} dev weft nud incomplete"));
+        for query in ["a", "aa"] {
+            client.send_to(query.as_bytes(), service).expect("a route");
+        }
+        eventually("two translations", PATIENCE, || match translated() - before {
+            2 => Ok(()),
+            other => Err(other.to_string()),
+        });
+        let mac =
+            format!("$(ip -n {} -br link | awk '/@/ && /UP/ {{ print $3 }}')", netns(BACKEND));
+        lab.shell(2, &format!("ip neigh replace {backend} dev weft lladdr {mac} nud reachable"));
+        for endpoint in &endpoints {
+            let (length, from) = receive("a query", endpoint);
+            endpoint.send_to(&vec![0; length], from).expect("a route");
+        }
+        let mut replies = [(); 2].map(|()| receive("a reply", &client));
+        replies.sort_unstable();
+        assert_eq!(replies, [(1, service), (2, service)]);
     }
 }
 

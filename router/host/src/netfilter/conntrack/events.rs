@@ -2,10 +2,9 @@
 
 use std::io;
 
-use weft_policy::nft::ENDING;
-
 use super::{
-    ASSURED, Flow, GET, PROTOINFO, PROTOINFO_TCP, SEEN_REPLY, STATUS, TUPLE_ORIG, ZONE, read,
+    ASSURED, Flow, GET, PROTOINFO, PROTOINFO_TCP, SEEN_REPLY, STATUS, TUPLE_ORIG, ZONE, is_ending,
+    read,
 };
 use crate::netfilter::netlink::{DUMP, Netfilter, Request, Subsystem, array, find, number};
 use crate::sysctl;
@@ -51,7 +50,7 @@ pub(crate) fn list(netlink: &mut Netfilter, mut each: impl FnMut(Flow, bool)) ->
 
 /// Reads a flow, unless the daemon has made it up or ended it.
 fn real_flow(message: &[u8]) -> Option<Flow> {
-    read(message).filter(|flow| flow.status & ENDING == 0)
+    read(message).filter(|flow| !is_ending(flow.status))
 }
 
 impl Flow {
@@ -61,6 +60,6 @@ impl Flow {
             .nested(TUPLE_ORIG, &self.original);
         let request = self.zone.iter().fold(request, |request, zone| request.attribute(ZONE, zone));
         let status = number(netlink.get(&request, &mut [0; LENGTH]).ok()?, STATUS)?;
-        (status & ENDING == 0).then_some(status & SEEN_REPLY != 0)
+        (!is_ending(status)).then_some(status & SEEN_REPLY != 0)
     }
 }

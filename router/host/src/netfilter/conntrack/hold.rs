@@ -8,8 +8,8 @@ use weft_policy::Protocol;
 use weft_policy::nft::{ENDING, Payload};
 
 use super::{
-    ASSURED, DELETE, DRAINING_TIME, Ending, Flow, NEW, SEEN_REPLY, STATUS, TIMEOUT, TUPLE_ORIG,
-    TUPLE_REPLY,
+    DELETE, DRAINING_TIME, Ending, Flow, NEW, SEEN_REPLY, STATUS, TIMEOUT, TUPLE_ORIG, TUPLE_REPLY,
+    is_ending,
 };
 use crate::netfilter::netlink::{ACK, CREATE, EXCLUSIVE, Netfilter, Request, Subsystem};
 
@@ -24,7 +24,7 @@ const ATTEMPTS: usize = 5;
 impl Flow {
     /// Returns whether it only holds the packets from [`Self::source`] to [`Self::asked`].
     pub(crate) fn is_hold(&self) -> bool {
-        self.status & ENDING != 0 && self.original == self.reply
+        is_ending(self.status) && self.original == self.reply
     }
 
     /// Replaces a UDP flow by holds, if it is to end so. Returns whether that has worked.
@@ -52,7 +52,7 @@ impl Flow {
         let creation = request(NEW, CREATE | EXCLUSIVE, tuples[0])
             .nested(TUPLE_REPLY, tuples[1])
             .attribute(TIMEOUT, &seconds.to_be_bytes())
-            .attribute(STATUS, &(self.status | SEEN_REPLY | ASSURED | ENDING).to_be_bytes());
+            .attribute(STATUS, &(self.status | SEEN_REPLY | ENDING).to_be_bytes());
         matches!(self.payload, Payload::Port(Protocol::Udp, _))
             && self.zone.is_none()
             && (0..ATTEMPTS).any(|_| {
@@ -87,8 +87,7 @@ mod tests {
             let mut conntrack = Conntrack::default();
             conntrack.netlink.ask(&renewed, |_| {}).unwrap();
             conntrack.end(None, |_| Some(Ending::Block)).unwrap();
-            let is_blocked =
-                |flow: &Flow| flow.status & ENDING != 0 && flow.expires <= BLOCKING_TIME;
+            let is_blocked = |flow: &Flow| is_ending(flow.status) && flow.expires <= BLOCKING_TIME;
             assert_eq!(conntrack.delete(None, is_blocked).unwrap(), 1);
         };
         Netns::unshared().unwrap().run(test).unwrap();
