@@ -22,6 +22,9 @@ pub(crate) enum Need {
     Replaceable,
     /// No Pod has used it for this time.
     Idle(Duration),
+    /// No packets arrive on it. The choice of neighbours does not count a peer that has crashed, so its link must not
+    /// displace those that work.
+    Dead,
 }
 
 /// The use of a link.

@@ -18,7 +18,7 @@ use std::time::Duration;
 use tracing::debug;
 use weft_crypto::PeerName;
 use weft_desired::kernel_paths::KERNEL_USE_INTERVAL;
-use weft_gossip::{Neighbours, Time, Topology};
+use weft_gossip::{LinkState, Neighbours, Time, Topology};
 
 use super::Mesh;
 use super::growth::Growth;
@@ -252,8 +252,10 @@ impl Mesh {
         let is_bridge = !self.neighbourhood.is_chosen(peer)
             && matches!(link.purpose.role, Role::Bridge { since } if now.since(since) > IDLE_TIME);
         let idle = now.since(link.purpose.used);
-        let uses_kernel = || self.paths.get(peer).is_some_and(PeerPaths::uses_kernel);
+        let paths = self.paths.get(peer);
+        let uses_kernel = || paths.is_some_and(PeerPaths::uses_kernel);
         match link.purpose.is_neighbour() {
+            _ if paths.is_some_and(|it| it.published_state() == LinkState::Dead) => Need::Dead,
             true if is_chosen || is_bridge || self.streams.leads_to(peer) => Need::Required,
             true if self.node.link_count(peer) <= ENOUGH => Need::Required,
             true if self.neighbourhood.lan.kept.contains(&peer) => Need::Busy,

@@ -66,3 +66,23 @@ fn full_hub_and_the_node_that_it_refuses_both_name_the_limit() {
     mesh.hosts[late].is_alive = false;
     mesh.await_that(150, |mesh| !(0..late).any(|host| says(mesh, host, "")));
 }
+
+/// Without the crashed node, the mesh is small enough to be complete.
+#[test]
+fn link_to_a_crashed_node_gives_way_before_those_that_work() {
+    let mut mesh = LargeMesh::new(8, 6);
+    mesh.run(120);
+    mesh.hosts[0].is_alive = false;
+    let (crashed, mut working) = (mesh.name(0), BTreeSet::new());
+    for _ in 0..20 {
+        let links = mesh.living().flat_map(|host| {
+            let links = host.engine.mesh.links().filter(|(peer, _)| *peer != crashed);
+            links.map(|(peer, _)| (host.engine.name(), peer))
+        });
+        let pairs: BTreeSet<_> = links.collect();
+        assert_eq!(&working - &pairs, BTreeSet::new());
+        working = pairs;
+        mesh.run(1);
+    }
+    assert_eq!(working.len(), 7 * 6);
+}

@@ -38,7 +38,7 @@ use super::*;
 const SETTLING: Duration = Duration::from_secs(90);
 
 /// Seeds whose histories contain something rare.
-const RARE_SEEDS: [u64; 8] = [
+const RARE_SEEDS: [u64; 10] = [
     // A late probe arrives in a stream that was given up.
     6458,
     // The route around a lossy link needs two relays.
@@ -55,6 +55,10 @@ const RARE_SEEDS: [u64; 8] = [
     931_231_186_725,
     // A crash loses a new policy, and a flush its rules.
     341_679_846_694,
+    // The link to a crashed node takes the last place that the limit allows.
+    341_679_848_287,
+    // A node lacks a record, and all neighbours have lower watermarks.
+    341_679_848_731,
 ];
 
 type Outcome<T = ()> = Result<T, (Fault, String)>;
