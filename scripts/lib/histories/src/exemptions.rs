@@ -69,6 +69,8 @@ exemptions! {
         Undiagnosed,
         /// `weft wait` would wait for dials over blocked UDP, so the player compares the hosts itself.
         WaitWithoutUdp,
+        /// The simulator has no latches, and assumes that a starting daemon keeps them closed until it has caught up.
+        AssumedLatch,
     }
 }
 

@@ -104,7 +104,9 @@ impl Simulation {
                     .all(|(id, pod)| pod.host != host || has_port(id));
                 let is_latched =
                     rules.basis == Basis::Provisional && change.before.is_latched(flow, host);
-                let verdict = has_ports.then(|| !is_latched && admits(published, packet));
+                let verdict = has_ports.then(|| {
+                    admits(published, packet) && !Exemption::AssumedLatch.skips_if(is_latched)
+                });
                 let is_outside = host == entry
                     && has_ports
                     && !matches!(flow.to, Target::Pod(_) | Target::Group(_) | Target::Host(_));
