@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 
-use tracing::debug;
+use tracing::warn;
 use weft_policy::nft::{Command, Elements, Key, TableId, Transaction, Value};
 
 use super::content::{Interval, has_intervals, intervals};
@@ -34,18 +34,20 @@ pub(crate) fn execute(
     let (whole, mut count) =
         (transactions.iter().map(Transaction::to_string).collect::<String>(), 0);
     let mut run = |script: &str| run(script).map(|()| count += 1);
-    match Stages::of(netlink, transactions) {
+    let why = match Stages::of(netlink, transactions) {
         Ok(Stages { sets, rules }) if rules != whole => {
             match [sets, rules].iter().filter(|it| !it.is_empty()).try_for_each(|it| run(it)) {
                 // Other software may have given a set another type.
-                Err(NftError::Refused(why)) => debug!(why, "cannot keep the sets of intervals"),
+                Err(NftError::Refused(why)) => why,
                 outcome => return outcome.map(|()| count),
             }
         }
-        Ok(_) => {}
-        Err(error) => debug!(%error, "cannot list the sets of intervals"),
-    }
-    run(&whole).map(|()| count)
+        Ok(_) => return run(&whole).map(|()| count),
+        Err(error) => error.to_string(),
+    };
+    run(&whole)?;
+    warn!(why, "replaced rules together with their sets, so a denial may have missed some packets");
+    Ok(count)
 }
 
 /// Two scripts that together have the effect of some transactions.
