@@ -98,6 +98,8 @@ pub struct Mesh {
     /// The nodes that this one has refused at its limit of connections, and those that have refused it at theirs.
     refused: Refusals,
     refused_by: Refusals,
+    /// Those of the latter that did so before the link had a path, even if they are in the mesh.
+    without_room: Refusals,
     /// The reasons why kernel paths cannot be used, if a network is trusted.
     kernel_failures: KernelFailures,
     tables_changed: bool,
@@ -130,6 +132,7 @@ impl Mesh {
             quarantine: Quarantine::default(),
             refused: Refusals::default(),
             refused_by: Refusals::default(),
+            without_room: Refusals::default(),
             kernel_failures: KernelFailures::default(),
             tables_changed: false,
             members_generation: 0,

@@ -226,6 +226,10 @@ impl Mesh {
         if let Some(peer) = self.peers.peer_of_link(link) {
             if let Some(link) = self.peers.link_to(peer) {
                 self.refused_by.add(peer, link.host, now);
+                if self.is_awaited(peer) {
+                    self.without_room.add(peer, link.host, now);
+                    self.tables_changed = true;
+                }
             }
             self.neighbourhood.avoided.insert(peer, now + AVOID_FULL_TIME);
             self.neighbourhood.must_choose = true;

@@ -1,4 +1,4 @@
-//! Nodes that stay outside the mesh, because a node that they dial has reached its `conn-limit`.
+//! Nodes that stay outside the mesh, or without a session, because a node that they dial has reached its `conn-limit`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -31,6 +31,15 @@ impl Mesh {
                 now.since(*at) < REFUSAL_SHOWN && !topology.is_reachable(*peer)
             });
         }
+        let is_over = |peer: &PeerName, (_, at): &mut (IpAddr, Time)| {
+            now.since(*at) >= REFUSAL_SHOWN || self.paths.is_established(*peer)
+        };
+        self.tables_changed |= self.without_room.0.extract_if(.., is_over).count() > 0;
+    }
+
+    /// Returns whether a node has recently refused a session, and there is still none.
+    pub(crate) fn has_no_room(&self, node: PeerName) -> bool {
+        self.without_room.0.contains_key(&node) && !self.paths.is_established(node)
     }
 
     /// Returns the warnings about the nodes that this one shuts out, and about those that shut it out.

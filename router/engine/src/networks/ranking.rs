@@ -42,7 +42,7 @@ impl Rank {
             Some(LinkState::Relayed | LinkState::Dead) => u8::MAX,
         };
         Self {
-            is_unreachable: !mesh.is_alive(node),
+            is_unreachable: !mesh.is_alive(node) || mesh.has_no_room(node),
             claim: Reverse(claim),
             health: (
                 evidence.health(),
