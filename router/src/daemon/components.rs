@@ -154,11 +154,7 @@ impl Components {
                 Output::Dial { endpoint, is_fresh, knock } => {
                     // Only packets from the usual port escape the routes to announced networks.
                     let is_fresh = is_fresh && !may_be_captured(&endpoint, engine);
-                    links.dial(
-                        endpoint,
-                        if is_fresh { Local::FreshPort } else { Local::Routed },
-                        knock,
-                    );
+                    links.dial(endpoint, is_fresh, knock);
                 }
                 Output::DialStream { url, is_target } => links.dial_stream(url, is_target),
                 Output::RenewFreshPort => links.renew_fresh_port(),

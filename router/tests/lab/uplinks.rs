@@ -4,7 +4,7 @@ use weft_lab::Nat;
 use weft_lab::namespace::{inside, run};
 
 use crate::harness::{Lab, PATIENCE, eventually};
-use crate::paths::{assert_answered, await_path, connection, pings};
+use crate::paths::{assert_answered, await_path, connection, name, pings};
 use crate::policies::policy;
 use crate::waits::await_text;
 
@@ -241,6 +241,39 @@ fn flow_that_a_router_does_not_translate_is_tried_from_a_fresh_port() {
     lab.await_mesh(2 * PATIENCE);
     lab.await_ping(2, "a", &hub);
     assert!(!is_at_usual_port());
+}
+
+#[test]
+fn dial_from_a_fresh_port_that_meets_a_link_stays_at_the_port_of_that_link() {
+    let lab = sites("crossed", 2, &[]);
+    [1, 2].into_iter().for_each(|host| lab.launch(host, &[]));
+    // Of two links, that of the dialler with the lower name stays.
+    let [low, high] = if name(&lab, 1) < name(&lab, 2) { [1, 2] } else { [2, 1] };
+    let drop_at_high = |table: &str, ports: &str| {
+        let rule = format!("udp dport 6783 udp sport {ports} counter drop");
+        let chain = format!("chain input {{ type filter hook input priority 0; {rule}; }}");
+        lab.shell(high, &format!("nft 'table inet {table} {{ {chain}; }}'"));
+    };
+    let connect = |from, to| lab.weft_ok(from, &["connect", &format!("203.0.113.{to}")], "");
+    drop_at_high("usual", "6783");
+    drop_at_high("fresh", "!= 6783");
+    connect(low, high);
+    eventually("a dial from a fresh port", PATIENCE, || match lab.counted(high, "fresh") {
+        0 => Err("none yet".to_owned()),
+        _ => Ok(()),
+    });
+    lab.shell(high, "nft delete table inet usual");
+    connect(high, low);
+    // The dial repeats its first packet, which now takes the path of the other link.
+    eventually("the link of the lower name", PATIENCE, || match connection(&lab, low, high)? {
+        row if row["direction"] == "out" => Ok(()),
+        row => Err(row.to_string()),
+    });
+    await_path(&lab, [1, 2], "direct");
+    for host in [1, 2] {
+        let log = lab.log(host);
+        assert!(!log.contains("at a new address") && !log.contains("peer disconnected"), "{log}");
+    }
 }
 
 #[test]

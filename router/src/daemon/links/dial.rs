@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 
 use weft_crypto::{PeerName, Role};
 use weft_engine::{CloseCode, Knock, is_virtual};
-use weft_forwarding::Local;
 use weft_gossip::{DialError, Endpoint, Retry};
 use weft_netio::udp::{canonical, has_ipv6};
 
@@ -19,8 +18,8 @@ impl ControlLinks {
     }
 
     /// Dials an endpoint from the usual port or the fresh one. The result is reported as an event.
-    pub(in crate::daemon) fn dial(&mut self, to: Endpoint, local: Local, knock: Option<Knock>) {
-        let (paths, is_fresh) = (self.paths.clone(), local == Local::FreshPort);
+    pub(in crate::daemon) fn dial(&mut self, to: Endpoint, is_fresh: bool, knock: Option<Knock>) {
+        let paths = self.paths.clone();
         if is_fresh {
             self.fresh_port
                 .keep(handshake::DEADLINE + Knock::INTERVAL * knock.map_or(0, |it| it.count));
@@ -32,7 +31,8 @@ impl ControlLinks {
             {
                 Ok(admitted) => {
                     let mut new = shared.new_link(admitted, Some(to));
-                    new.info.local = local;
+                    // The peer may still need the hello, and drops it if it comes from another port.
+                    new.info.local = paths.lock().end_of_dial(canonical(new.info.address));
                     LinkEvent::Admitted(new)
                 }
                 Err(e) => {

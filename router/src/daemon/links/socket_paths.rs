@@ -8,7 +8,7 @@ use std::task::Waker;
 use weft_crypto::PeerName;
 use weft_dataplane::PathSize;
 use weft_engine::stream_address;
-use weft_forwarding::{Pair, StreamId};
+use weft_forwarding::{Local, Pair, StreamId};
 
 /// The maximum number of relayed datagrams that wait for the endpoint. Further ones are dropped, and QUIC retransmits.
 const QUEUE: usize = 256;
@@ -57,6 +57,16 @@ impl SocketPaths {
     /// Returns the address by which QUIC knows a sender.
     pub(super) fn remote(&self, from: SocketAddr) -> SocketAddr {
         self.reverse.get(&from).copied().unwrap_or(from)
+    }
+
+    /// Returns the local end by which a dial to an address leaves. The direct path of an existing link overrules the port
+    /// that was asked for.
+    pub(super) fn end_of_dial(&self, remote: SocketAddr) -> Local {
+        match self.routes.direct.get(&remote) {
+            Some(pair) if pair.remote == remote => pair.local,
+            None if self.fresh.contains(&remote) => Local::FreshPort,
+            Some(_) | None => Local::Routed,
+        }
     }
 
     fn push(&mut self, from: SocketAddr, to: Option<IpAddr>, datagram: Vec<u8>) {
