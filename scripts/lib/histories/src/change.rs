@@ -83,7 +83,8 @@ impl Change {
         {
             return Some(Exemption::EditedRules);
         }
-        let is_open = flow.from == Sender::Device && !self.after.is_guarded(flow, host, false);
+        let is_open = flow.from == Sender::Device
+            && [&self.before, &self.after].iter().any(|it| !it.is_guarded(flow, host, false));
         (is_open && self.lifts_rules(host)).then_some(Exemption::ExposedWithoutRules)
     }
 
@@ -221,5 +222,39 @@ impl Change {
             && !ends.iter().any(|end| HUBS.contains(end));
         is_relayed
             && HUBS.into_iter().all(|hub| self.is_rebooted(hub) || !self.before.is_present(hub))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{History, Mesh, Namespace, Peer, Pod, Policy};
+
+    #[test]
+    fn flushed_host_must_deny_a_lan_from_its_start_only_if_it_knew_the_policy() {
+        let pod = Pod {
+            host: EDGE,
+            namespace: Namespace::Shop,
+            app: 0,
+            is_web: false,
+            has_gateway: true,
+            publishes: false,
+            is_router: false,
+            networks: 0,
+        };
+        let deny = Policy { app: None, is_egress: false, allows: Peer::Nobody };
+        let flow = Flow { from: Sender::Device, to: Target::Pod(0), is_ipv6: false };
+        for (place, is_denied) in [(1, true), (3, false)] {
+            let mut steps = vec![
+                Step::Join(0, pod),
+                Step::Stop(EDGE, End::Clean),
+                Step::Damage(EDGE, Damage::Firewall),
+                Step::Start(EDGE),
+            ];
+            steps.insert(place, Step::Policy(1, Namespace::Shop, 0, Some(deny)));
+            let start = History { mesh: Mesh::default(), steps }.changes().nth(4).unwrap();
+            assert_eq!(start.limits(flow).denied_at.contains(&EDGE), is_denied);
+            assert!(start.after.limits(flow).denied_at.contains(&EDGE));
+        }
     }
 }
