@@ -195,3 +195,16 @@ fn connection_to_a_node_port_survives_the_start_of_a_vpn() {
         steps.collect(),
     );
 }
+
+#[test]
+fn stream_that_a_partner_has_reopened_outlasts_the_start_of_masquerading() {
+    let steps = vec![
+        Step::Join(1, pod(EDGE)),
+        Step::Attach(0, pod(2)),
+        Step::Route(EDGE, Some(Mode::Keep)),
+        Step::Expose(EDGE, true),
+        Step::Forget(EDGE),
+        Step::Route(EDGE, Some(Mode::Masquerade)),
+    ];
+    holds_for(&[Target::Device(1)], Mesh { partners: true, ..Mesh::default() }, steps);
+}

@@ -69,6 +69,8 @@ pub(super) struct Watched {
     pub(super) kept_since: u32,
     /// A UDP stream from a fixed port to a partner that keeps sending.
     pub(super) call: Option<Client>,
+    /// Whether a gateway may take that stream for replies to the partner, which it never masquerades.
+    pub(super) may_answer_partner: bool,
     /// Whether the old stream must not pause during this step.
     pub(super) is_steady: bool,
     /// The tick of the newest request that has arrived.
@@ -256,6 +258,8 @@ impl Traffic {
             watched.old.longest_gap = 0;
             watched.kept.take_if(|source| !change.keeps(flow, *source, is_young));
             watched.call.take_if(|_| !has_partner(flow, &change.after));
+            watched.may_answer_partner &= change.after.admits_device(flow);
+            watched.may_answer_partner |= change.lets_device_reopen(flow);
             (watched.new, watched.scout, watched.second_scout) = (None, None, None);
         }
         for ((host, name), query) in &mut self.queries {
@@ -294,6 +298,7 @@ impl Traffic {
                 kept: None,
                 kept_since: 0,
                 call: None,
+                may_answer_partner: false,
                 is_steady: false,
                 arrived: 0,
                 denied: BTreeMap::new(),

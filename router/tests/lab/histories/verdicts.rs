@@ -2,7 +2,7 @@
 
 use socket2::Type;
 use weft_histories::world::{Host, Network, SECOND_SERVER};
-use weft_histories::{Exemption, Fate, Fault, Model, Target};
+use weft_histories::{Exemption, Fate, Fault, Model, Source, Target};
 
 use super::flows::Client;
 use super::traffic::{Machine, PERIOD, Traffic, Watched};
@@ -93,7 +93,13 @@ impl Traffic {
         };
         source_of("the old stream", &mut watched.old)?;
         if let Some(call) = &mut watched.call {
-            source_of("the stream to a partner", call)?;
+            let source = source_of("the stream to a partner", call);
+            let own = self.source(flow, Source::Own);
+            let is_answer = watched.may_answer_partner
+                && call.echo.is_some_and(|it| it.sent > self.settled && it.seen == own);
+            if !Exemption::LostTracking.skips_if(source.is_err() && is_answer) {
+                source?;
+            }
         }
         if let Some(new) = &mut watched.new {
             let what =

@@ -38,6 +38,11 @@ impl Change {
             || self.before.lacks_rules(host) && !self.after.lacks_rules(host)
     }
 
+    /// Returns whether the device in LAN 1 may open a stream of a Pod again, because its exposed gateway forgets it.
+    pub fn lets_device_reopen(&self, flow: Flow) -> bool {
+        self.after.admits_device(flow) && (self.loses_tracking(EDGE) || self.is_rebooted(EDGE))
+    }
+
     /// Returns the limits that hold from the beginning of the step for a flow of [`Self::after`].
     pub fn limits(&self, flow: Flow) -> Limits {
         let mut limits = self.lasting_limits(flow);

@@ -140,6 +140,11 @@ impl Model {
         Limits { denied_at, secret_at: HOSTS.into_iter().filter(is_secret).collect() }
     }
 
+    /// Returns whether a flow leads to the device in LAN 1, and the gateway lets that open flows in the other direction.
+    pub fn admits_device(&self, flow: Flow) -> bool {
+        flow.to == Target::Device(1) && self.orders.exposed.contains(&EDGE)
+    }
+
     /// Returns the fate of one of the [`Self::flows`].
     pub fn fate(&self, flow: Flow) -> Fate {
         let host = self.entry(flow);
