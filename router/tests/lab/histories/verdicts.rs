@@ -10,12 +10,17 @@ use super::traffic::{Machine, PERIOD, Traffic, Watched};
 /// The number of successive datagrams that a stream may lose during a step that does not concern it.
 const LONGEST_PAUSE: u32 = 21;
 
+/// The number that it may lose beyond that in the five seconds in which an exit waits for replies.
+const TRIAL: u32 = 36;
+
 impl Traffic {
     /// Notes the streams that have paused during a step, although they should not have.
     pub(super) fn check_pauses(&mut self, model: &Model, full: &[Host]) {
         for Watched { flow, old, .. } in self.flows.values().filter(|watched| watched.is_steady) {
             let lost = (old.longest_gap / PERIOD).saturating_sub(1);
+            let is_trial = lost <= LONGEST_PAUSE + TRIAL && model.begins_at_broken_exit(*flow);
             if lost > LONGEST_PAUSE
+                && !Exemption::ExitOnTrial.skips_if(is_trial)
                 && !Exemption::ConnectionLimit.skips_if(model.needs_connection(*flow, full))
             {
                 self.faults.push((Fault::Paused, format!("{flow:?} for {lost} rounds")));

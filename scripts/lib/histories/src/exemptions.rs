@@ -57,6 +57,8 @@ exemptions! {
         ClosedGateway,
         /// The manual does not say whether a host forwards for a LAN that is not announced at its real addresses.
         UnannouncedLan,
+        /// An exit without the Internet tries it again from time to time, with the streams of its own Pods too.
+        ExitOnTrial,
     }
     "a better oracle could remove" {
         /// The model does not know for how long a gateway or an exit is avoided after an outage.

@@ -140,6 +140,14 @@ impl Model {
         Limits { denied_at, secret_at: HOSTS.into_iter().filter(is_secret).collect() }
     }
 
+    /// Returns whether a flow begins on a node of its exit which lacks the Internet.
+    pub fn begins_at_broken_exit(&self, flow: Flow) -> bool {
+        let host = self.entry(flow);
+        flow.to == Target::Internet
+            && !self.reaches_internet(host)
+            && self.exit_nodes(flow).is_some_and(|via| via.contains(&host))
+    }
+
     /// Returns whether a flow leads to the device in LAN 1, and the gateway lets that open flows in the other direction.
     pub fn admits_device(&self, flow: Flow) -> bool {
         flow.to == Target::Device(1) && self.orders.exposed.contains(&EDGE)
