@@ -181,7 +181,7 @@ impl Flow {
         if !matches!(self.payload, Payload::Port(Protocol::Udp, _)) {
             return false;
         }
-        // The kernel refuses to clear the two bits that a packet may set meanwhile.
+        // A packet may set `SEEN_REPLY` and `ASSURED` meanwhile, and the kernel refuses to clear them. `ENDING` has the latter.
         let status = (self.status | SEEN_REPLY | ENDING).to_be_bytes();
         let change = self.request(NEW).attribute(STATUS, &status);
         // This fails if the timeout is fixed already. A packet can also renew it just before it is.
