@@ -230,10 +230,23 @@ fn limited_member_sees_only_the_flows_of_its_namespaces() {
     }
 }
 
-#[test]
-fn successor_at_an_address_inherits_no_flow() {
-    let lab = Lab::pair("flowheir", &[]);
-    let db = Pod::new(&lab, 2, "x/db");
+/// Gives the address of a Pod with an open connection to another Pod. Between the two, h2 may restart.
+fn pass_on_address(name: &str, restarts: bool) {
+    let lab = Lab::pair(name, &[]);
+    let [db, near] = ["x/db", "x/near"].map(|name| Pod::new(&lab, 2, name));
+    // Only a listing on h2 finds the old flows there. It also renews the age of this connection.
+    let await_listing = |port| {
+        let _open = near.connect(&db, port);
+        let last_seen = || {
+            let row = format!("x/near x/db {port}/tcp answered 1");
+            let list = await_flows(&lab, 2, &format!("--port {port}"), &[&row]);
+            list.coverage.covers_s.saturating_sub(list.flows[0].age_s)
+        };
+        let opened = last_seen();
+        eventually("a listing", 4 * PATIENCE, || {
+            (last_seen() > opened + 2).then_some(()).ok_or("none yet".to_owned())
+        });
+    };
     let mut open = Vec::new();
     for (name, port) in [("one", 81), ("two", 82)] {
         let job = Pod::with(&lab, 1, &format!("x/{name}"), &["--ip", "10.32.5.5/12"]);
@@ -252,18 +265,26 @@ fn successor_at_an_address_inherits_no_flow() {
                 "",
             );
         }
+        if name == "one" && restarts {
+            lab.settle(1);
+            lab.ok(["kill", "2"]);
+            lab.launch(2, &["h1"]);
+            lab.await_mesh(PATIENCE);
+            await_listing(84);
+        }
     }
-    // Only a listing on h2 finds the old flows there. It also renews the age of this connection.
-    open.push(Pod::new(&lab, 2, "x/near").connect(&db, 83));
-    let last_seen = || {
-        let list = await_flows(&lab, 2, "--port 83", &["x/near x/db 83/tcp answered 1"]);
-        list.coverage.covers_s.saturating_sub(list.flows[0].age_s)
-    };
-    let opened = last_seen();
-    eventually("a listing", 4 * PATIENCE, || {
-        (last_seen() > opened + 2).then_some(()).ok_or("none yet".to_owned())
-    });
+    await_listing(83);
     await_flows(&lab, 1, "--port 81", &["x/one x/db 81/tcp answered 2"]);
+}
+
+#[test]
+fn successor_at_an_address_inherits_no_flow() {
+    pass_on_address("flowheir", false);
+}
+
+#[test]
+fn successor_at_an_address_inherits_no_flow_across_a_restart() {
+    pass_on_address("flowheir2", true);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use ipnet::IpNet;
 use weft_api::flows::Port;
-use weft_desired::policy::PolicyState;
+use weft_desired::policy::{Basis, PolicyState};
 use weft_flows::{Party, Side, Sighting, Workload};
 use weft_policy::Pod;
 
@@ -85,6 +85,11 @@ impl Names {
         let (pod, _) = self.own.get().filter(|_| is_query)?.get(&ends.source)?;
         let why = self.state.cluster.dns_denial(pod, &self.state.gateway.addresses)?;
         Some(format!("refused by Weft's DNS server: {why}"))
+    }
+
+    /// Returns whether the node has caught up with the mesh, so that it knows the Pods of the other nodes.
+    pub(super) fn is_current(&self) -> bool {
+        self.state.basis == Basis::Current
     }
 
     pub(super) fn lacks_pods(&self) -> bool {

@@ -322,7 +322,13 @@ impl Tracker {
                 && !names.is_host(address)
             {
                 seen.other = names.party(address);
-                is_named &= matches!(seen.other, Party::Pod(_));
+                let has_owner = matches!(seen.other, Party::Pod(_));
+                is_named &= has_owner;
+                // Its Pod may have ended before this daemon started.
+                if !has_owner && !*is_new && names.is_current() && self.vacated.len() < MAX_VACATED
+                {
+                    self.vacated.insert(address);
+                }
             }
         }
         let (Fate::Known(outcome, rule), true) = (fate, is_named || is_late) else { return false };
