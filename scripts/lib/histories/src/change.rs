@@ -257,7 +257,10 @@ mod tests {
                 Step::Start(EDGE),
             ];
             steps.insert(place, Step::Policy(1, Namespace::Shop, 0, Some(deny)));
-            let start = History { mesh: Mesh::default(), steps }.changes().nth(4).unwrap();
+            let start = History { mesh: Mesh::default(), steps }
+                .changes()
+                .nth(4)
+                .expect("the model allows every step");
             assert_eq!(start.limits(flow).denied_at.contains(&EDGE), is_denied);
             assert!(start.after.limits(flow).denied_at.contains(&EDGE));
         }
