@@ -2,6 +2,7 @@
 
 mod names;
 mod tracker;
+mod vacated;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -135,6 +136,9 @@ impl Recorder {
                 last_round = Instant::now();
             }
         });
+        if result.is_ok() {
+            self.tracker().end_listing(now);
+        }
         if result.is_err() || !events::are_reported() {
             self.tracker().miss(Omission::Unreported, None);
         }

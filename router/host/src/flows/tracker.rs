@@ -11,6 +11,7 @@ use weft_layout::DNS_PORT;
 use weft_policy::nft::{LOG_BURST, Payload, TOTAL_LOG_BURST};
 
 use super::names::{Ends, Names};
+use super::vacated::Vacated;
 use crate::netfilter::conntrack::{FIRST_CLIENT_PORT, Flow, events};
 use crate::netfilter::netlink::Netfilter;
 use crate::trace::is_probe;
@@ -30,9 +31,6 @@ const LINGERING: Time = 120;
 
 /// The maximum number of denied connections in one generation of [`Tracker::denied`].
 const MAX_DENIED: usize = 2048;
-
-/// The maximum size of [`Tracker::vacated`].
-const MAX_VACATED: usize = 16_384;
 
 /// The time in which the limit of the kernel's log allows a burst again.
 const LOG_PERIOD: Time = 5;
@@ -86,8 +84,7 @@ pub(super) struct Tracker {
     /// The connections whose outcome or other end is not known yet, and their number.
     waiting: BTreeMap<Payer, Vec<Connection>>,
     waiting_count: usize,
-    /// The addresses of other nodes' Pods that have ended.
-    vacated: BTreeSet<IpAddr>,
+    vacated: Vacated,
     /// Two generations of denied connections, whose repeated packets do not count, and the birth of the younger one.
     denied: ([BTreeSet<Ends>; 2], Time),
     /// The number of each source's logged packets in the present [`LOG_PERIOD`], and the start of that.
@@ -104,7 +101,7 @@ impl Tracker {
             netlink: Netfilter::default(),
             waiting: BTreeMap::new(),
             waiting_count: 0,
-            vacated: BTreeSet::new(),
+            vacated: Vacated::default(),
             denied: Default::default(),
             logged: Default::default(),
         }
@@ -118,10 +115,8 @@ impl Tracker {
 
     /// Takes the names of a new state. `vacated` are the addresses of other nodes' Pods that have ended.
     pub(super) fn rename(&mut self, names: Names, vacated: BTreeSet<IpAddr>) {
-        while self.vacated.len() + vacated.len() > MAX_VACATED && self.vacated.pop_first().is_some()
-        {
-        }
-        self.vacated.extend(vacated);
+        let now = self.now();
+        vacated.into_iter().for_each(|address| self.vacated.add(address, now));
         self.names = Some(names);
     }
 
@@ -166,8 +161,17 @@ impl Tracker {
     /// Handles a flow of a listing. This keeps old connections in the record, and finds those that were missed.
     pub(super) fn note_listed(&mut self, flow: Flow, is_open: bool) {
         if let Some(connection) = self.connection_of(flow) {
+            for address in [connection.ends.source, connection.ends.destination] {
+                self.vacated.note_listed(address, connection.time);
+            }
             self.follow(Connection { is_new: false, has_ended: !is_open, ..connection });
         }
+    }
+
+    /// Handles the end of a complete listing, which has begun at `start`.
+    pub(super) fn end_listing(&mut self, start: Time) {
+        // The connections of an earlier listing may still wait.
+        self.vacated.forget_before(start.saturating_sub(LINGERING));
     }
 
     /// Handles a connection that a program has relayed, or else the denied packet of one.
@@ -325,9 +329,8 @@ impl Tracker {
                 let has_owner = matches!(seen.other, Party::Pod(_));
                 is_named &= has_owner;
                 // Its Pod may have ended before this daemon started.
-                if !has_owner && !*is_new && names.is_current() && self.vacated.len() < MAX_VACATED
-                {
-                    self.vacated.insert(address);
+                if !has_owner && !*is_new && names.is_current() {
+                    self.vacated.add_unowned(address, *time);
                 }
             }
         }
@@ -339,8 +342,8 @@ impl Tracker {
         let may_be_stale = !*is_new
             && seen.iter().any(Option::is_none)
             && (*has_ended
-                || self.vacated.contains(&ends.source)
-                || self.vacated.contains(&ends.destination));
+                || self.vacated.contains(ends.source)
+                || self.vacated.contains(ends.destination));
         for seen in seen.iter().flatten() {
             let is_known = !*is_new && self.record.knows(seen, *outcome);
             if is_known || rule.is_some() || !(may_be_stale && matches!(seen.other, Party::Pod(_)))
