@@ -2,7 +2,7 @@
 //!
 //! QUIC sees one remote address for the whole life of a connection, although the path and the peer's address may
 //! change. If the connection started on a relayed path, this is a *virtual* address. It is derived from the peer's name
-//! and never appears on the wire. [`SocketPaths`] maps these addresses to the current paths.
+//! and never appears on the wire. [`SharedPaths`] maps these addresses to the current paths.
 
 use std::fmt;
 use std::io::{self, IoSliceMut};
@@ -15,10 +15,10 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use weft_dataplane::{PairSender, RelaySender, Upkeep};
 use weft_engine::{is_virtual, stream_at};
-use weft_forwarding::{Local, Pair, Stream, udp_header_len};
+use weft_forwarding::{Local, Stream, udp_header_len};
 use weft_netio::udp::mapped_for;
 
-use super::socket_paths::{FRESH_PORT, SharedPaths, SocketPaths};
+use super::socket_paths::SharedPaths;
 use super::{Streams, canonical};
 
 /// The handles that send datagrams through the data plane and the streams, and count them.
@@ -74,15 +74,12 @@ impl AsyncUdpSocket for PathSocket {
         let each = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
         let datagrams = transmit.contents.chunks(each);
         let (relayed, stream, pair, carries_pods) = {
-            let SocketPaths { routes, fresh, .. } = &*self.paths.lock();
+            let paths = self.paths.lock();
+            let (routes, pair) = (&paths.routes, paths.pair_to(to, transmit.src_ip));
             let too_long = routes.sizes.get(&to).and_then(|(peer, size)| {
                 size.note(each);
                 (each > size.limit).then_some(*peer)
             });
-            // Only the end that was dialled has a source.
-            let is_fresh = transmit.src_ip.map_or(fresh.contains(&to), |ip| ip == FRESH_PORT);
-            let fresh_pair = is_fresh.then_some(Pair { remote: to, local: Local::FreshPort });
-            let pair = routes.direct.get(&to).copied().or(fresh_pair);
             let stream =
                 routes.streamed.get(&to).copied().or(stream_at(&to).filter(|_| pair.is_none()));
             (too_long.or(routes.relayed.get(&to).copied()), stream, pair, routes.carries_pods(&to))

@@ -47,7 +47,7 @@ pub(super) struct SocketPaths {
     /// The remote address that QUIC knows for each real one, if they differ.
     reverse: BTreeMap<SocketAddr, SocketAddr>,
     /// The addresses that are dialled from the fresh port.
-    pub(super) fresh: BTreeSet<SocketAddr>,
+    fresh: BTreeSet<SocketAddr>,
     /// Each with its sender and the local address.
     pub(super) arrived: VecDeque<(SocketAddr, Option<IpAddr>, Vec<u8>)>,
     pub(super) waker: Option<Waker>,
@@ -59,14 +59,18 @@ impl SocketPaths {
         self.reverse.get(&from).copied().unwrap_or(from)
     }
 
-    /// Returns the local end by which a dial to an address leaves. The direct path of an existing link overrules the port
-    /// that was asked for.
+    /// Returns the ends between which datagrams for an address travel, unless they are the usual ones. Only the end that was
+    /// dialled has a `source`. The direct path of an existing link overrules the port that a dial asks for.
+    pub(super) fn pair_to(&self, remote: SocketAddr, source: Option<IpAddr>) -> Option<Pair> {
+        let is_fresh = source.map_or(self.fresh.contains(&remote), |ip| ip == FRESH_PORT);
+        let fresh = is_fresh.then_some(Pair { remote, local: Local::FreshPort });
+        self.routes.direct.get(&remote).copied().or(fresh)
+    }
+
+    /// Returns the local end by which a dial to an address leaves.
     pub(super) fn end_of_dial(&self, remote: SocketAddr) -> Local {
-        match self.routes.direct.get(&remote) {
-            Some(pair) if pair.remote == remote => pair.local,
-            None if self.fresh.contains(&remote) => Local::FreshPort,
-            Some(_) | None => Local::Routed,
-        }
+        let pair = self.pair_to(remote, None).filter(|pair| pair.remote == remote);
+        pair.map_or(Local::Routed, |pair| pair.local)
     }
 
     fn push(&mut self, from: SocketAddr, to: Option<IpAddr>, datagram: Vec<u8>) {
