@@ -33,6 +33,9 @@ use hosts::Hosts;
 
 type Outcome<T = ()> = Result<T, (Fault, String)>;
 
+/// The end of the log line of an exit whose flows get no replies, in either address family.
+const FAILED_TRIAL: &str = r#"/0 evidence="flows get no replies""#;
+
 /// Returns whether histories print their faults and go on, so that frequent faults hide no others.
 fn is_survey() -> bool {
     std::env::var_os("WEFT_HISTORY_SURVEY").is_some()
@@ -83,8 +86,8 @@ impl Hosts {
         self.traffic().expect(change);
         self.await_else(Fault::Blind, || self.check_sniffer())?;
         self.await_agreement(&change.after)?;
-        let full = self.hosts_at_limit();
-        self.traffic().check_pauses(&change.after, &full);
+        let (full, tried) = (self.hosts_at_limit(), self.exits_tried());
+        self.traffic().check_pauses(&change.after, &full, &tried);
         if self.traffic().renew_untracked(change) {
             self.await_agreement(&change.after)?;
         }
@@ -108,6 +111,15 @@ impl Hosts {
             status.is_ok_and(|status| status["problems"].to_string().contains("connection-limit"))
         };
         HOSTS.into_iter().filter(|host| self.mesh.low_limit && warns(*host)).collect()
+    }
+
+    /// Returns the hosts which have logged since the last call that flows through their exit get no replies.
+    fn exits_tried(&self) -> Vec<Host> {
+        let has_news = |host: &Host| {
+            let count = self.lab.log(*host).matches(FAILED_TRIAL).count();
+            self.traffic().trials.insert(*host, count).unwrap_or_default() != count
+        };
+        HOSTS.into_iter().filter(has_news).collect()
     }
 
     /// Waits for a condition, unless a promise is broken first.

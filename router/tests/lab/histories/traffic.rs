@@ -123,6 +123,8 @@ pub(super) struct Traffic {
     pub(super) services: BTreeSet<(Host, PodId)>,
     /// The tick of the last control message that was seen on each uplink.
     pub(super) sniffed: BTreeMap<Host, u32>,
+    /// The number of times that each host has found its exit unanswered.
+    pub(super) trials: BTreeMap<Host, usize>,
     /// The broken promises, in the order in which they were seen.
     pub(super) faults: Vec<(Fault, String)>,
 }

@@ -14,11 +14,13 @@ const LONGEST_PAUSE: u32 = 21;
 const TRIAL: u32 = 36;
 
 impl Traffic {
-    /// Notes the streams that have paused during a step, although they should not have.
-    pub(super) fn check_pauses(&mut self, model: &Model, full: &[Host]) {
+    /// Notes the streams that have paused during a step, although they should not have. `tried` are the hosts whose exit has
+    /// failed a trial in it.
+    pub(super) fn check_pauses(&mut self, model: &Model, full: &[Host], tried: &[Host]) {
         for Watched { flow, old, .. } in self.flows.values().filter(|watched| watched.is_steady) {
             let lost = (old.longest_gap / PERIOD).saturating_sub(1);
-            let is_trial = lost <= LONGEST_PAUSE + TRIAL && model.begins_at_broken_exit(*flow);
+            let is_trial =
+                lost <= LONGEST_PAUSE + TRIAL && model.begins_at_broken_exit(*flow, tried);
             if lost > LONGEST_PAUSE
                 && !Exemption::ExitOnTrial.skips_if(is_trial)
                 && !Exemption::ConnectionLimit.skips_if(model.needs_connection(*flow, full))

@@ -233,25 +233,15 @@ impl Change {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{History, Mesh, Namespace, Peer, Pod, Policy};
+    use crate::{Exit, History, Mesh, Namespace, Peer, Pod, Policy};
 
     #[test]
     fn flushed_host_must_deny_a_lan_from_its_start_only_if_it_knew_the_policy() {
-        let pod = Pod {
-            host: EDGE,
-            namespace: Namespace::Shop,
-            app: 0,
-            is_web: false,
-            has_gateway: true,
-            publishes: false,
-            is_router: false,
-            networks: 0,
-        };
         let deny = Policy { app: None, is_egress: false, allows: Peer::Nobody };
         let flow = Flow { from: Sender::Device, to: Target::Pod(0), is_ipv6: false };
         for (place, is_denied) in [(1, true), (3, false)] {
             let mut steps = vec![
-                Step::Join(0, pod),
+                Step::Join(0, Pod::on(EDGE)),
                 Step::Stop(EDGE, End::Clean),
                 Step::Damage(EDGE, Damage::Firewall),
                 Step::Start(EDGE),
@@ -264,5 +254,25 @@ mod tests {
             assert_eq!(start.limits(flow).denied_at.contains(&EDGE), is_denied);
             assert!(start.after.limits(flow).denied_at.contains(&EDGE));
         }
+    }
+
+    #[test]
+    fn trial_of_an_exit_excuses_only_its_own_pods_on_their_way_to_the_internet() {
+        let steps = vec![
+            Step::Attach(0, Pod::on(2)),
+            Step::Attach(1, Pod::on(1)),
+            Step::Exit(1, Some(Exit { app: 0, namespace: None, via: vec![2, 1] })),
+            Step::Internet(2, false),
+        ];
+        let changes: Vec<_> = History { mesh: Mesh::default(), steps }.changes().collect();
+        let is_excused = |step: usize, pod, to, tried: &[Host]| {
+            let flow = Flow { from: Sender::Pod(pod), to, is_ipv6: false };
+            changes[step].after.begins_at_broken_exit(flow, tried)
+        };
+        assert!(is_excused(3, 0, Target::Internet, &[2]));
+        assert!(!is_excused(3, 0, Target::Internet, &[1]));
+        assert!(!is_excused(2, 0, Target::Internet, &[2]));
+        assert!(!is_excused(3, 1, Target::Internet, &[1, 2]));
+        assert!(!is_excused(3, 0, Target::Pod(1), &[2]));
     }
 }

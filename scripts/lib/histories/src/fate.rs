@@ -140,10 +140,11 @@ impl Model {
         Limits { denied_at, secret_at: HOSTS.into_iter().filter(is_secret).collect() }
     }
 
-    /// Returns whether a flow begins on a node of its exit which lacks the Internet.
-    pub fn begins_at_broken_exit(&self, flow: Flow) -> bool {
+    /// Returns whether a flow begins on one of some hosts, which is a node of its exit and lacks the Internet.
+    pub fn begins_at_broken_exit(&self, flow: Flow, among: &[Host]) -> bool {
         let host = self.entry(flow);
         flow.to == Target::Internet
+            && among.contains(&host)
             && !self.reaches_internet(host)
             && self.exit_nodes(flow).is_some_and(|via| via.contains(&host))
     }

@@ -134,6 +134,20 @@ const NETWORKS: [(&str, bool); 3] =
     [("shop_front", false), ("shop_back", false), ("shop_vault", true)];
 
 impl Pod {
+    /// Returns a plain Pod with a gateway, for histories that are written out.
+    pub fn on(host: Host) -> Self {
+        Self {
+            host,
+            namespace: Namespace::Shop,
+            app: 0,
+            is_web: false,
+            has_gateway: true,
+            publishes: false,
+            is_router: false,
+            networks: 0,
+        }
+    }
+
     /// Returns the names of its networks, each with whether it is internal.
     pub fn networks(self) -> impl Iterator<Item = (&'static str, bool)> {
         (0..).zip(NETWORKS).filter(move |(bit, _)| self.networks >> bit & 1 == 1).map(|(_, it)| it)
