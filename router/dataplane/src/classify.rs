@@ -203,6 +203,7 @@ fn route_outside(
     tables: &Tables,
 ) -> Option<Hop> {
     let (networks, flow) = (&tables.networks, Flow::outbound(frame, source, destination));
+    networks.note_sent(flow);
     let exit = networks.exit_of(source);
     // A link-local address is one on the bridge.
     let is_on_link = is_link_scoped(destination);

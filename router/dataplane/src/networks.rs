@@ -10,6 +10,7 @@ use weft_crypto::PeerName;
 use weft_forwarding::{ETHERNET_LEN, IPV6_LEN};
 use weft_layout::Mac;
 
+use crate::arrivals::Phase;
 use crate::frame::part;
 use crate::ranges::PrefixMap;
 use crate::{Arrivals, Hop, PeerSlot};
@@ -20,9 +21,11 @@ const UDP: u8 = 17;
 /// The protocol and the ports under which packets without ports are remembered.
 const ANY_STREAM: Option<(u8, [[u8; 2]; 2])> = Some((UDP, [[0; 2]; 2]));
 
-/// The offset of the flags in a TCP header, and two of them.
+/// The offset of the flags in a TCP header, and some of them.
 const TCP_FLAGS: usize = 13;
+const FIN: u8 = 0x01;
 const SYN: u8 = 0x02;
+const RST: u8 = 0x04;
 const ACK: u8 = 0x10;
 
 /// The nodes that lead to some addresses.
@@ -77,22 +80,34 @@ pub(crate) struct Flow {
     inside: IpAddr,
     /// The protocol, and the ports in the same order, if the packet shows any.
     ports: Option<(u8, [[u8; 2]; 2])>,
-    /// Whether the packet opens a TCP connection from the mesh.
-    is_opening: bool,
+    /// The packet's flags, if it is of TCP.
+    flags: Option<u8>,
 }
 
 impl Flow {
     pub(crate) fn inbound(frame: &[u8], source: IpAddr, destination: IpAddr) -> Self {
-        let ports = transport(frame, source).and_then(ports);
-        Self { outside: source, inside: destination, ports, is_opening: false }
+        let header = transport(frame, source);
+        let (ports, flags) = (header.and_then(ports), header.and_then(flags));
+        Self { outside: source, inside: destination, ports, flags }
     }
 
     pub(crate) fn outbound(frame: &[u8], source: IpAddr, destination: IpAddr) -> Self {
         let header = transport(frame, source);
         let ports = header.and_then(ports).map(|(protocol, [from, to])| (protocol, [to, from]));
-        let is_opening = matches!(header, Some((TCP, header))
-            if header.get(TCP_FLAGS).is_some_and(|flags| flags & (SYN | ACK) == SYN));
-        Self { outside: destination, inside: source, ports, is_opening }
+        Self { outside: destination, inside: source, ports, flags: header.and_then(flags) }
+    }
+
+    fn is_opening(self) -> bool {
+        self.flags.is_some_and(|flags| flags & (SYN | ACK) == SYN)
+    }
+
+    fn phase(self) -> Phase {
+        match self.flags {
+            Some(flags) if flags & (FIN | RST) != 0 => Phase::Ended,
+            Some(flags) if flags & (SYN | ACK) == SYN | ACK => Phase::Accepted,
+            Some(flags) if flags & ACK != 0 => Phase::Open,
+            Some(_) | None => Phase::Loose,
+        }
     }
 
     /// Returns the keys for this connection, and for any packets between its addresses. Fragments have no ports, and count for
@@ -123,6 +138,11 @@ fn transport(frame: &[u8], source: IpAddr) -> Option<(u8, &[u8])> {
 /// Returns the protocol, and the source and destination ports.
 fn ports((protocol, header): (u8, &[u8])) -> Option<(u8, [[u8; 2]; 2])> {
     Some((protocol, [part(header, 0)?, part(header, 2)?]))
+}
+
+/// Returns the flags of a packet of TCP.
+fn flags((protocol, header): (u8, &[u8])) -> Option<u8> {
+    header.get(TCP_FLAGS).copied().filter(|_| protocol == TCP)
 }
 
 /// The part of a snapshot for outside addresses.
@@ -188,7 +208,17 @@ impl Networks {
     /// Remembers that a packet of a flow came from a peer.
     pub(crate) fn note(&self, flow: Flow, from: PeerSlot) {
         let Some(peer) = self.hashes.get(from.0) else { return };
-        flow.keys().into_iter().for_each(|key| self.arrivals.note(key, *peer));
+        for (key, phase) in flow.keys().into_iter().zip([flow.phase(), Phase::Loose]) {
+            self.arrivals.note(key, *peer, phase);
+        }
+    }
+
+    /// Notes a packet to the outside, which may end its connection.
+    pub(crate) fn note_sent(&self, flow: Flow) {
+        if flow.phase() == Phase::Ended {
+            let [key, _] = flow.keys();
+            self.arrivals.note_end(key);
+        }
     }
 
     /// Returns the peer from which the last packet of a flow came, or else the last one between its addresses.
@@ -218,7 +248,7 @@ impl Networks {
         match gateways.hops[..] {
             [] => Hop::Unreachable,
             [only] => only,
-            [best, ..] if flow.is_opening => best,
+            [best, ..] if flow.is_opening() => best,
             [best, ..] => {
                 let known = self.peer_by(flow.wanted_keys()).map(Hop::Peer);
                 known.filter(|hop| gateways.hops.contains(hop)).unwrap_or(best)

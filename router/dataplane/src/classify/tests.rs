@@ -10,6 +10,7 @@ use weft_layout::mac_for;
 use super::*;
 use crate::{PathSize, PeerPath, RangeHop, TablesSpec};
 
+mod crowds;
 mod outside;
 
 const LOCAL: [u8; 4] = [10, 32, 0, 1];

@@ -3,6 +3,7 @@
 mod claims;
 mod clouds;
 mod datagrams;
+mod drains;
 mod dropped;
 mod exits;
 mod guards;

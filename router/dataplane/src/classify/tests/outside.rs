@@ -3,11 +3,11 @@
 use super::*;
 use crate::{Arrivals, Expected, Gateways, NetworksSpec};
 
-const SECOND: PeerSlot = PeerSlot(1);
+pub(super) const SECOND: PeerSlot = PeerSlot(1);
 const THIRD: PeerSlot = PeerSlot(2);
 
 /// Returns tables with three peers. The first two lead to 198.51.0.0/16, and the third one to 198.51.100.0/24.
-fn sites(change: impl FnOnce(&mut NetworksSpec)) -> Tables {
+pub(super) fn sites(change: impl FnOnce(&mut NetworksSpec)) -> Tables {
     let mut spec = spec();
     for seed in [2, 3] {
         let name = Identity::from_seed([seed; 32]).name();
@@ -35,7 +35,7 @@ fn way_to(address: [u8; 4], tables: &Tables) -> Action {
     classify(&ipv4(LOCAL, address, ROUTER_MAC.octets()), tables)
 }
 
-fn packet([from, to]: [[u8; 4]; 2], protocol: u8, port: u8) -> Vec<u8> {
+pub(super) fn packet([from, to]: [[u8; 4]; 2], protocol: u8, port: u8) -> Vec<u8> {
     let mut frame = ipv4(from, to, ROUTER_MAC.octets());
     frame.truncate(34);
     frame[23] = protocol;
