@@ -197,7 +197,7 @@ impl Peers {
 
     /// Returns the link that gives way to a new one when all are taken, if there is one: a link to the host with the most
     /// links, or else the one that is needed least, or else one to a node without addresses if the new one has some. So no
-    /// host can occupy all links, and owners of addresses can return.
+    /// host can occupy all links, and owners of addresses can return. A link that nothing uses gives way to any host.
     pub(crate) fn gives_way(
         &self,
         new: &LinkInfo,
@@ -212,10 +212,12 @@ impl Peers {
         let count = |host: IpAddr| counts.get(&host).copied().unwrap_or(0);
         let has_none = |peer: &PeerName| !owners.contains(peer);
         let ranked = self.links.iter().filter_map(|(peer, link)| {
-            let rank = (count(link.host), need(*peer, link), has_none(peer));
+            let need = need(*peer, link);
+            let rank = (count(link.host), need, has_none(peer));
             // All nodes in one IPv6 subnet count as one host, and must be able to take turns.
             let gain = usize::from(link.host != new.host());
-            (rank > (count(new.host()) + gain, new_need, has_none(&new.peer)))
+            let new_rank = (count(new.host()) + gain, new_need, has_none(&new.peer));
+            (rank > new_rank || matches!(need, Need::Idle(_) | Need::Dead))
                 .then_some((rank, link.id))
         });
         ranked.max().map(|(_, link)| link)

@@ -73,6 +73,24 @@ fn host_with_most_connections_gives_one_to_another_host() {
 }
 
 #[test]
+fn unused_link_gives_way_even_to_a_host_that_has_as_many() {
+    let mut engine = founder(1, Restored::default());
+    drain(&mut engine, &mut BTreeMap::new(), at(0));
+    for (id, peer) in [(1, 2), (2, 3)] {
+        engine.mesh.handle_admitted(&from_host(id, peer, peer), at(1));
+    }
+    let gives_way = |other: Need| {
+        let new = from_host(3, 4, 2);
+        engine.mesh.peers.gives_way(&new, &BTreeSet::new(), Need::Required, |_, link| {
+            if link.id == 1 { Need::Required } else { other }
+        })
+    };
+    let age = Duration::from_secs(5);
+    assert_eq!([Need::Idle(age), Need::Dead].map(gives_way), [Some(2); 2]);
+    assert_eq!([Need::Busy, Need::Recent(age), Need::Replaceable].map(gives_way), [None; 3]);
+}
+
+#[test]
 fn owner_of_addresses_replaces_a_node_without_any() {
     let mut disk = BTreeMap::new();
     let mut engine = founder(1, Restored::default());
