@@ -74,6 +74,8 @@ pub(super) struct Dial {
 /// A probe on its way.
 pub(super) struct Probe {
     from: usize,
+    /// The connection whose keys seal it.
+    link: LinkId,
     via: Arrival,
     /// The hosts on its way, from the receiver to the sender, and its length there.
     way: Vec<usize>,
@@ -181,6 +183,9 @@ impl LargeMesh {
             }
             Output::Probe { peer, path, token, kind } => {
                 let to = self.names[&peer];
+                let Some(link) = self.hosts[at].engine.mesh.link_to(peer).map(|it| it.id) else {
+                    return;
+                };
                 self.hosts[at].probes += 1;
                 let hops = self.travel(at, to, &path);
                 let (mut way, len) = (self.way(at, to, &path), PROBE + path.header_len());
@@ -199,7 +204,7 @@ impl LargeMesh {
                     Path::Stream(stream) => Arrival::Stream(stream),
                     Path::Kernel(path) => Arrival::Kernel(path),
                 };
-                let probe = Probe { from: at, via, way, len, hops, token, kind };
+                let probe = Probe { from: at, link, via, way, len, hops, token, kind };
                 self.push(to, waited + late + self.underlay.latency * hops, Arriving::Probe(probe));
             }
             _ => {}
@@ -208,8 +213,8 @@ impl LargeMesh {
 
     /// Replies to a probe after a delay, on the path by which it came.
     pub(super) fn answer_probe(&mut self, at: usize, probe: &Probe, delay: Duration) {
-        let &Probe { from, via, ref way, len, hops, token, kind } = probe;
-        if self.hosts[at].engine.mesh.link_to(self.name(from)).is_none() {
+        let &Probe { from, link, via, ref way, len, hops, token, kind } = probe;
+        if self.hosts[at].engine.mesh.link_to(self.name(from)).is_none_or(|it| it.id != link) {
             return;
         }
         self.hosts[at].probes += 1;

@@ -38,7 +38,7 @@ use super::*;
 const SETTLING: Duration = Duration::from_secs(90);
 
 /// Seeds whose histories contain something rare.
-const RARE_SEEDS: [u64; 11] = [
+const RARE_SEEDS: [u64; 12] = [
     // A late probe arrives in a stream that was given up.
     6458,
     // The route around a lossy link needs two relays.
@@ -61,6 +61,8 @@ const RARE_SEEDS: [u64; 11] = [
     341_679_848_731,
     // A new gateway has no connection left for a host that has used the other one.
     771_204_000_463,
+    // After a power cut, the two ends of a link keep different connections.
+    300_740_519_923,
 ];
 
 type Outcome<T = ()> = Result<T, (Fault, String)>;
