@@ -7,7 +7,7 @@
 //! A peer that is lost while this node runs is dialled at its last address, because no other node may know that
 //! address.
 //!
-//! When a large mesh splits, all neighbours of a node may be on the other side. So a node that has lost most of the mesh
+//! All neighbours of a node may be gone, if it is new or a large mesh splits. So a node that has lost most of the mesh
 //! also tries the other nodes, a few at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use weft_crypto::PeerName;
-use weft_gossip::{Candidates, FULL_MESH, Time};
+use weft_gossip::{Candidates, Time};
 
 use super::neighbours::lan::SMALL_LAN;
 use super::{Mesh, PeerPaths};
@@ -46,7 +46,7 @@ pub(super) struct Rejoin {
     /// The last addresses of peers that were lost since the restart, and when. Invariant: at most [`MAX_SAVED`].
     lost: BTreeMap<PeerName, (Time, SocketAddr)>,
     /// The other unreachable nodes that are being tried, and the time at which the next ones follow.
-    sought: Vec<(PeerName, SocketAddr)>,
+    sought: Vec<(PeerName, BTreeSet<SocketAddr>)>,
     search_at: Option<Time>,
     saved: Addresses,
     /// Whether the peers may differ from the saved ones, and the time from which they may be saved again.
@@ -134,7 +134,7 @@ impl Mesh {
         let urgent = restored.keys().copied().chain(hood.urgent()).collect();
         let restored = restored.iter().flat_map(|(name, all)| all.iter().map(move |at| (name, at)));
         let lost = lost.iter().map(|(name, (_, address))| (name, address));
-        let sought = sought.iter().map(|(name, address)| (name, address));
+        let sought = sought.iter().flat_map(|(name, all)| all.iter().map(move |at| (name, at)));
         for (name, address) in restored
             .chain(lost)
             .chain(sought)
@@ -173,7 +173,7 @@ impl Mesh {
         self.save_peers(now);
     }
 
-    /// Chooses the next unreachable nodes to try, if this node reaches less than half of a mesh in which it has few neighbours.
+    /// Chooses the next unreachable nodes to try, if this node reaches less than half of the mesh.
     fn update_search(&mut self, now: Time) {
         let (topology, ipam, rejoin) = (self.node.topology(), self.node.ipam(), &mut self.rejoin);
         if rejoin.search_at.is_some() {
@@ -183,20 +183,20 @@ impl Mesh {
             std::mem::take(&mut rejoin.sought).pop().map_or(self.settings.name, |(name, _)| name);
         let (known, reached) = (topology.nodes().len(), 1 + topology.reachable().count());
         // While a new node receives the records of the mesh, most nodes only seem to be unreachable.
-        let is_sparse = known > FULL_MESH.min(self.settings.conn_limit.saturating_add(1))
-            || self.node.is_metered(self.settings.name);
-        if rejoin.lost.is_empty() || !is_sparse || 2 * reached >= known {
+        if rejoin.lost.is_empty() || 2 * reached >= known {
             return;
         }
-        let is_missed = |name: &PeerName| !topology.is_reachable(*name) && !ipam.is_gone(*name);
+        let is_missed = |name: &PeerName| {
+            let may_return = !ipam.is_removed(*name) && !ipam.is_gone(*name);
+            may_return && !topology.is_reachable(*name) && !rejoin.lost.contains_key(name)
+        };
         let mut missed: Vec<PeerName> =
             topology.nodes().map(|(name, _)| name).filter(is_missed).collect();
         missed.sort_by_key(|name| *name <= last);
+        let underlay = &self.paths.underlay;
         let addresses =
-            missed.into_iter().filter_map(|name| Some((name, topology.last_address_of(name)?)));
-        let host = &self.paths.underlay.host;
-        rejoin.sought =
-            addresses.filter(|(_, at)| !host.would_leak(at.ip())).take(SOUGHT).collect();
+            missed.into_iter().map(|it| (it, underlay.last_addresses_of(&self.node, it)));
+        rejoin.sought = addresses.filter(|(_, all)| !all.is_empty()).take(SOUGHT).collect();
         let is_recent = rejoin.lost.values().any(|(at, _)| now.since(*at) < super::seeking::RECENT);
         rejoin.search_at =
             Some(now + if is_recent { SEARCH_INTERVAL } else { LATE_SEARCH_INTERVAL });

@@ -65,15 +65,33 @@ impl Underlay {
             .collect()
     }
 
+    /// Returns the addresses at which an unreachable peer is dialled.
+    pub(super) fn last_addresses_of(&self, node: &Node, peer: PeerName) -> BTreeSet<SocketAddr> {
+        let seen = node.topology().last_address_of(peer).into_iter().collect();
+        let all = self.complete(node, peer, seen, MAX_GUESSED).into_iter();
+        all.map(|address| self.translated(address)).collect()
+    }
+
     /// Returns the addresses at which others see a peer, or that its operator has named.
-    /// If this host's uplinks lack their family, adds the peer's own addresses
-    /// of the other one, even private ones.
     pub(super) fn likely_addresses_of(&self, node: &Node, peer: PeerName) -> BTreeSet<SocketAddr> {
-        let mut all = node.topology().addresses_of(peer);
+        let seen = node.topology().addresses_of(peer);
+        let guesses = if seen.is_empty() { 0 } else { MAX_GUESSED };
+        self.complete(node, peer, seen, guesses)
+    }
+
+    /// Adds the named addresses to those at which a peer was seen. If this host's uplinks lead to none of the latter, also adds
+    /// up to `guesses` of the peer's own addresses, even private ones.
+    fn complete(
+        &self,
+        node: &Node,
+        peer: PeerName,
+        mut all: BTreeSet<SocketAddr>,
+        guesses: usize,
+    ) -> BTreeSet<SocketAddr> {
         let is_routed = |it: &&SocketAddr| self.host.has_uplink_for(self.translated(**it).ip());
-        if !all.is_empty() && !all.iter().any(|it| is_routed(&it)) {
+        if !all.iter().any(|it| is_routed(&it)) {
             let own = node.announced_addresses(peer).iter().filter(is_routed);
-            all.extend(own.filter(|it| !self.host.has_address(it.ip())).take(MAX_GUESSED));
+            all.extend(own.filter(|it| !self.host.has_address(it.ip())).take(guesses));
         }
         let used = node.topology().link(node.name(), peer).map(|link| link.address);
         all.retain(|address| Some(*address) == used || !self.host.would_leak(address.ip()));

@@ -38,7 +38,7 @@ use super::*;
 const SETTLING: Duration = Duration::from_secs(90);
 
 /// Seeds whose histories contain something rare.
-const RARE_SEEDS: [u64; 12] = [
+const RARE_SEEDS: [u64; 13] = [
     // A late probe arrives in a stream that was given up.
     6458,
     // The route around a lossy link needs two relays.
@@ -63,6 +63,8 @@ const RARE_SEEDS: [u64; 12] = [
     771_204_000_463,
     // After a power cut, the two ends of a link keep different connections.
     300_740_519_923,
+    // The hub stops before a new host behind NAT has reached any other node.
+    724_187_357_318,
 ];
 
 type Outcome<T = ()> = Result<T, (Fault, String)>;
