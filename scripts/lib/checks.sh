@@ -133,10 +133,12 @@ install_machines() {
     for name in oldest trixie containers newer-docker; do "$WEFT_REPO/scripts/lib/docs/debian" "$WEFT_REPO/target/debian-machines/$name" "$name"; done
 }
 
-# run_seeds: runs simulations with new seeds, and the fuzz targets.
+# run_seeds: runs histories and simulations with new seeds, and the fuzz targets.
 run_seeds() {
     local base=${WEFT_SIM_SEED:-} status=0
     [[ -n $base ]] || base=$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')
+    WEFT_HISTORY_COUNT=10000 cargo test --quiet --locked --profile simulation -p weft-engine --lib new_histories_hold -- \
+        --ignored --nocapture || status=$?
     say "simulations with seeds from $base on; to repeat them, set WEFT_SIM_SEED=$base"
     cargo run --quiet --locked -p weft-sim -- --seeds 1000 --seed "$base" || status=$?
     cargo run --quiet --locked -p weft-sim -- --operators --seeds 10000 --seed "$base" || status=$?

@@ -33,7 +33,7 @@ def build_tests(folder, *selection):
 
 def build_simulator(folder):
     say("Building the simulator")
-    return build_tests(folder, "--profile=simulation", "-p", "weft-engine", "--lib")
+    return build_tests(folder, "--profile=simulation", "--config=profile.simulation.overflow-checks=false", "-p", "weft-engine", "--lib")
 
 
 def figures(program, test, **settings):

@@ -28,7 +28,7 @@ esac
 TOOLS = ["test --only install", "test --only capabilities", "test --only apiserver", "test --only build", "package --arch all --tools"]
 WRITE_FIXTURES = "cargo test --locked --workspace --test lab -- contract:: stored_data::"
 PACKAGE = f"package --arch all --tag v{NEW}"
-SEEDS = ["seeds-hosts", "seeds-compose", "seeds-engine", "seeds-rest"]
+SEEDS = ["seeds-simulated", "seeds-hosts", "seeds-compose"]
 AFTER_REVIEW = {"date", "lint", "tag", "package", "record"}
 SKIP_MOST = [f"--skip={it}" for it in ("advisories", "unretried", "seeds-*", "long", "k*", "bench-*", "review")]
 
@@ -109,9 +109,9 @@ class Steps(unittest.TestCase):
         self.assertEqual(FIRST_RUN.returncode, 3, FIRST_RUN.stderr)
         self.assertEqual(FIRST_RUN.calls, [
             *TOOLS, "cargo update --quiet --workspace", "cargo update --quiet --workspace --manifest-path fuzz/libfuzzer/Cargo.toml",
-            "test --only advisories", WRITE_FIXTURES, "test",
-            "test --seeds --filter binary(lab) - test(/^runtimes::/)", "test --seeds --filter binary(lab) & test(/^runtimes::/)",
-            "test --seeds --filter not binary(lab)", "test --only seeds", "test --only long", "test --long --no-seeds --only tests",
+            "test --only advisories", WRITE_FIXTURES, "test", "test --only seeds",
+            "test --seeds --filter not test(/^runtimes::/)", "test --seeds --filter binary(lab) & test(/^runtimes::/)",
+            "test --only long", "test --long --no-seeds --only tests",
             "test --cluster docs", "test --cluster nat", "kernels --update-docs", "bench mesh --update-docs", "bench tcp --update-docs"])
         self.assertEqual(WAITING.steps("open"), AFTER_REVIEW)
 

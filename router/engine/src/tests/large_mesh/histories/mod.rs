@@ -265,9 +265,10 @@ fn seeds_from_30_hold() {
     assert_hold(30..100);
 }
 
+/// The step `seeds` of `scripts/test` plays many more, in an optimised build.
 #[test]
 #[ignore = "run by scripts/test --long"]
 fn new_histories_hold_in_virtual_time() {
-    let search = Search { seeds: Search::new_seeds(10_000), steps: 30, jobs: 2, shortening: 30 };
+    let search = Search { seeds: Search::new_seeds(200), steps: 30, jobs: 2, shortening: 30 };
     assert_eq!(search.run(play).len(), 0);
 }
