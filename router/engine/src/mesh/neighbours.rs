@@ -18,6 +18,7 @@ use std::time::Duration;
 use tracing::debug;
 use weft_crypto::PeerName;
 use weft_desired::kernel_paths::KERNEL_USE_INTERVAL;
+use weft_forwarding::Path;
 use weft_gossip::{LinkState, Neighbours, Time, Topology};
 
 use super::Mesh;
@@ -404,6 +405,14 @@ impl Mesh {
         let kept = self.peers.iter().filter(|(_, link)| link.purpose.ours).map(|(peer, _)| peer);
         let mut firm: BTreeSet<PeerName> =
             kept.filter(|peer| self.node.has_published_link(*peer)).collect();
+        // A relayed link is no part of any route. So others need the link to its relay, even if only Pods opened that.
+        let mut relays = BTreeSet::new();
+        for (peer, _) in self.peers.iter().filter(|(peer, _)| hood.is_chosen(*peer)) {
+            if let Some((Path::Relay(route), _)) = self.paths.selected(peer) {
+                relays.insert(route.first);
+                firm.remove(&peer);
+            }
+        }
         let is_metered = self.node.is_metered(self.settings.name);
         for (peer, link) in self.peers.iter_mut() {
             let detours = if is_metered || hood.metered.contains(&peer) {
@@ -419,6 +428,13 @@ impl Mesh {
                     // Each node waits for another time, so that they do not give up their links together again.
                     let part = u32::try_from(hood.seed % 64).unwrap_or(0);
                     Role::Restored { until: now + IDLE_TIME * part / 32 }
+                }
+                Role::Redundant
+                    if relays.contains(&peer)
+                        && !is_metered
+                        && !topology.has_detours(peer, detours, &firm) =>
+                {
+                    Role::Bridge { since: now }
                 }
                 // The peer keeps the links that it needs.
                 Role::Bridge { .. } if hood.metered.contains(&peer) && !link.outbound => {

@@ -71,3 +71,29 @@ fn traffic_returns_to_a_relay_that_was_away() {
     }
     mesh.await_that(2 * LEAVE_TIME, is_relayed);
 }
+
+/// Only published links are part of routes, so a node behind this one would be cut off.
+#[test]
+fn session_that_relays_to_a_neighbour_is_published() {
+    let mut mesh = LargeMesh::new(12, 8);
+    mesh.run(120);
+    let linked = |mesh: &LargeMesh, one: usize, other| {
+        mesh.hosts[one].engine.mesh.is_neighbour(mesh.name(other))
+    };
+    let pairs = (0..12).flat_map(|one| (0..12).map(move |other| (one, other)));
+    let mut links = pairs.filter(|&(one, other)| linked(&mesh, one, other));
+    // No neighbour offers a route with one relay.
+    let (host, lossy) = links
+        .find(|&(one, other)| !(0..12).any(|it| linked(&mesh, one, it) && linked(&mesh, other, it)))
+        .unwrap();
+    let relay = (0..12).find(|it| *it != host && linked(&mesh, lossy, *it)).unwrap();
+    mesh.start_talking(host, relay);
+    mesh.start_talking(host, lossy);
+    mesh.run(10);
+    assert!(!linked(&mesh, host, relay));
+    mesh.underlay.losses.insert([host, lossy], 0.3);
+    mesh.await_that(3 * LEAVE_TIME, |mesh| {
+        matches!(mesh.selected(host, lossy), Some(Path::Relay(it)) if it.first == mesh.name(relay))
+    });
+    mesh.await_that(2, |mesh| linked(mesh, host, relay));
+}

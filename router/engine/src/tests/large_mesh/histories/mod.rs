@@ -38,7 +38,7 @@ use super::*;
 const SETTLING: Duration = Duration::from_secs(90);
 
 /// Seeds whose histories contain something rare.
-const RARE_SEEDS: [u64; 13] = [
+const RARE_SEEDS: [u64; 14] = [
     // A late probe arrives in a stream that was given up.
     6458,
     // The route around a lossy link needs two relays.
@@ -65,6 +65,8 @@ const RARE_SEEDS: [u64; 13] = [
     300_740_519_923,
     // The hub stops before a new host behind NAT has reached any other node.
     724_187_357_318,
+    // A relay leaves the lossy link to its last neighbour, for a route that begins with a session.
+    41_588_026_690,
 ];
 
 type Outcome<T = ()> = Result<T, (Fault, String)>;
