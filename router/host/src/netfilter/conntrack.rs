@@ -197,6 +197,11 @@ impl Flow {
         self.status & SEEN_REPLY != 0
     }
 
+    /// Returns whether its source or its destination is among these addresses. `None` stands for all.
+    fn is_at(&self, at: Option<&BTreeSet<IpAddr>>) -> bool {
+        at.is_none_or(|at| at.contains(&self.source) || at.contains(&self.destination))
+    }
+
     /// Returns whether one of its addresses is among these.
     fn concerns(&self, addresses: &BTreeSet<IpAddr>) -> bool {
         let own = [self.source, self.asked, self.destination, self.answered];
@@ -231,29 +236,37 @@ pub(crate) struct Conntrack {
 }
 
 impl Conntrack {
-    /// Deletes the flows of these addresses.
-    ///
-    /// If the kernel supports filters, it selects the flows itself. This takes about 0.1 ms for each end and address, which
-    /// is a sixtieth of the time of a listing.
-    ///
-    /// # Errors
-    /// As for [`Self::delete`].
-    pub(crate) fn forget(&mut self, addresses: &BTreeSet<IpAddr>) -> io::Result<()> {
-        let addresses = &self.index.used(addresses);
-        if addresses.is_empty() {
-            return Ok(());
+    /// Deletes the flows of the addresses in `moved`, and then ends others as [`Self::end`] does. If both need a listing, they
+    /// share it.
+    pub(crate) fn forget_and_end(
+        &mut self,
+        moved: &BTreeSet<IpAddr>,
+        at: Option<&BTreeSet<IpAddr>>,
+        judge: impl Fn(&Flow) -> Option<Ending>,
+    ) -> io::Result<usize> {
+        let moved = &self.index.used(moved);
+        if moved.is_empty() || self.flush(moved) {
+            return self.end(at, judge);
+        }
+        self.end(None, |flow| {
+            if flow.concerns(moved) {
+                return Some(Ending::Delete);
+            }
+            Some(flow).filter(|flow| flow.is_at(at)).and_then(&judge)
+        })
+    }
+
+    /// Lets the kernel select and delete the flows of these addresses, and returns whether it could. This takes about 0.1 ms
+    /// for each end and address, which is a sixtieth of the time of a listing.
+    fn flush(&mut self, addresses: &BTreeSet<IpAddr>) -> bool {
+        if !self.can_filter(addresses) {
+            return false;
         }
         debug!(?addresses, "walking through the tracked flows");
         let of = |address: &IpAddr| about(DELETE, ACK, *address, &[End::Source, End::Destination]);
-        let mut requests = addresses.iter().flat_map(of);
         // Older kernels take the request for one about a single flow, and refuse it because the protocol
         // is missing.
-        if self.can_filter(addresses)
-            && requests.all(|request| self.netlink.ask(&request, |_| {}).is_ok())
-        {
-            return Ok(());
-        }
-        self.delete(None, |flow| flow.concerns(addresses)).map(drop)
+        addresses.iter().flat_map(of).all(|request| self.netlink.ask(&request, |_| {}).is_ok())
     }
 
     /// Deletes the flows for which `doomed` returns true, and returns their number. With `at`, only flows with one of
@@ -282,9 +295,6 @@ impl Conntrack {
         }
         debug!(?at, "walking through the tracked flows");
         let is_sparse = Usage::read().is_some_and(|usage| !usage.reaches(SPARSE));
-        let is_selected = |flow: &Flow| {
-            at.is_none_or(|at| at.contains(&flow.source) || at.contains(&flow.destination))
-        };
         let requests: Vec<_> = match at {
             // Replies come from the destination. Kernels without filters list all flows.
             Some(addresses) if !is_sparse && self.can_filter(addresses) => addresses
@@ -296,7 +306,7 @@ impl Conntrack {
         let (mut deleted, mut failure) = (0, None);
         for request in &requests {
             self.netlink.ask(request, |message| {
-                let Some(flow) = read(message).filter(is_selected) else { return };
+                let Some(flow) = read(message).filter(|flow| flow.is_at(at)) else { return };
                 let Some(ending) = judge(&flow) else { return };
                 let seconds = if ending == Ending::Block { BLOCKING_TIME } else { DRAINING_TIME };
                 if flow.hold(&mut self.deleting, ending)

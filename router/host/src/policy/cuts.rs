@@ -19,11 +19,12 @@ pub(super) fn lacks_handshake(flow: &Flow) -> bool {
     !matches!(flow.payload, Payload::Port(Protocol::Tcp, _)) || flow.lacks_start
 }
 
-/// Ends the chosen flows that the installed rules would not admit as new ones.
+/// Deletes the flows of the addresses in `moved`, and ends the chosen flows that the installed rules would not admit as new ones.
 pub(super) fn cut_flows(
     conntrack: &mut Conntrack,
     bridge: &str,
     Installed { state, ruleset, .. }: &Installed,
+    moved: &BTreeSet<IpAddr>,
     tightening: &Tightening,
     is_chosen: fn(&Flow) -> bool,
 ) -> io::Result<()> {
@@ -51,7 +52,7 @@ pub(super) fn cut_flows(
         (is_chosen(flow) && !flow.is_hold() && first_packets(flow, bridge).any(is_denied))
             .then_some(Ending::Block)
     };
-    let deleted = conntrack.end(at, judge)?;
+    let deleted = conntrack.forget_and_end(moved, at, judge)?;
     debug!(deleted, "deleted connections that policies no longer allow");
     listed.into_inner().transpose().map(drop)
 }

@@ -152,7 +152,6 @@ impl Kernel {
         match &before {
             None => info!(policies = state.cluster.policy_count(), "enforcing policies"),
             Some(before) => {
-                self.conntrack.forget(&moved).map_err(PolicyError::Conntrack)?;
                 if !self.options.cut {
                     // Connections may outlast a change of the policies, but not their Pod.
                     tightening =
@@ -175,15 +174,17 @@ impl Kernel {
         {
             tightening = Tightening::Anywhere;
         }
-        let mut cut = |tightening, is_chosen| {
-            cut_flows(&mut self.conntrack, &self.options.bridge, &installed, tightening, is_chosen)
+        let mut cut = |moved, tightening, is_chosen| {
+            let bridge = &self.options.bridge;
+            cut_flows(&mut self.conntrack, bridge, &installed, moved, tightening, is_chosen)
                 .map_err(PolicyError::Conntrack)
         };
         if self.options.cut || before.is_some() {
-            cut(&tightening, |_| true)?;
+            cut(&moved, &tightening, |_| true)?;
         }
+        let none = BTreeSet::new();
         if self.was_flushed && !(self.options.cut && tightening == Tightening::Anywhere) {
-            cut(&Tightening::Anywhere, lacks_handshake)?;
+            cut(&none, &Tightening::Anywhere, lacks_handshake)?;
         }
         self.was_flushed = false;
         let isolated = state.cluster.pods.iter().map(Arc::as_ref).map(ruleset.isolates());

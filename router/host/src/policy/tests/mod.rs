@@ -18,7 +18,7 @@ use weft_policy::{Cluster, parse};
 
 use super::Options;
 use super::kernel::{Damage, Kernel};
-use crate::netfilter::conntrack::{Conntrack, Flow, Usage};
+use crate::netfilter::conntrack::{Conntrack, Ending, Flow, Usage};
 use crate::netfilter::netlink::Netfilter;
 use crate::netfilter::transaction::run as nft;
 use crate::netfilter::{compare, objects};
@@ -319,16 +319,18 @@ fn table_is_nearly_full_at_nine_tenths() {
 fn forgetting_an_ipv6_address_keeps_the_flows_of_others() {
     alone(|| {
         shell(
-            "ip link set lo up; for last in 1 2; do ip address add fd00::$last dev lo nodad; done",
+            "ip link set lo up; for last in 1 2 3; do ip address add fd00::$last dev lo nodad; done",
         );
         nft("table inet t { chain c { type filter hook output priority 0; ct state new; }; }\n")
             .unwrap();
-        let addresses = ["fd00::1", "fd00::2"].map(|address| address.parse::<IpAddr>().unwrap());
+        let addresses = ["fd00::1", "fd00::2", "fd00::3"].map(|it| it.parse::<IpAddr>().unwrap());
         for address in addresses {
             UdpSocket::bind((address, 0)).unwrap().send_to(b"x", (address, 9)).unwrap();
         }
         let mut conntrack = Conntrack::default();
-        conntrack.forget(&[addresses[0]].into()).unwrap();
+        let [moved, _, judged] = addresses.map(|address| BTreeSet::from([address]));
+        let judge = |flow: &Flow| (!moved.contains(&flow.source)).then_some(Ending::Delete);
+        conntrack.forget_and_end(&moved, Some(&judged), judge).unwrap();
         let left = std::cell::RefCell::new(Vec::new());
         let note = |flow: &Flow| {
             // The flow that tests the kernel's filters stays for some seconds if it was not found.
