@@ -22,8 +22,9 @@ const NOT_SENT: u32 = 16 << 10;
 /// fill each with 64 KiB.
 const BUFFER: usize = 4 << 10;
 
-/// The least time between two readings of the kernel's figures.
-const PERIOD: Duration = Duration::from_millis(200);
+/// The bounds of [`Bbr::period`].
+const MIN_PERIOD: Duration = Duration::from_millis(200);
+const MAX_PERIOD: Duration = Duration::from_secs(2);
 
 /// The congestion control that replaces BBR, and for how long. Every kernel has this one, and lets anybody choose it.
 const CAUTIOUS: &[u8] = b"reno";
@@ -35,14 +36,26 @@ struct Bbr {
     name: Vec<u8>,
     read_at: Instant,
     figures: Sending,
+    /// The bytes that were sent in the period before that reading.
+    sent_before: u64,
     is_replaced: bool,
 }
 
 impl Bbr {
-    /// Returns the congestion control to which the socket must change.
+    fn new(name: Vec<u8>, now: Instant) -> Self {
+        Self { name, read_at: now, figures: Sending::default(), sent_before: 0, is_replaced: false }
+    }
+
+    /// Returns the least time between two readings. A lost byte is repeated in the same period or in the next.
+    fn period(&self) -> Duration {
+        self.figures.round_trip.saturating_mul(2).clamp(MIN_PERIOD, MAX_PERIOD)
+    }
+
+    /// Returns the congestion control to which the socket must change. Each write calls this, so no period has more writes than
+    /// fit into [`Self::period`], however long the stream has rested since.
     fn poll(&mut self, read: impl FnOnce() -> Option<Sending>, now: Instant) -> Option<&[u8]> {
-        let time = now.saturating_duration_since(self.read_at);
-        if time < if self.is_replaced { CAUTION_TIME } else { PERIOD } {
+        let period = if self.is_replaced { CAUTION_TIME } else { self.period() };
+        if now.saturating_duration_since(self.read_at) < period {
             return None;
         }
         self.read_at = now;
@@ -50,18 +63,20 @@ impl Bbr {
         if std::mem::take(&mut self.is_replaced) {
             return Some(&self.name);
         }
-        self.is_replaced = overruns(before, self.figures, time);
+        let sent = self.figures.sent.saturating_sub(before.sent);
+        // At the end of a transfer, only the repetitions of the period before are left.
+        let sent = sent.max(std::mem::replace(&mut self.sent_before, sent));
+        let repeated = self.figures.repeated.saturating_sub(before.repeated);
+        let assumed = u128::from(self.figures.pacing_rate) * period.as_millis() / 1000;
+        self.is_replaced = overruns(sent, repeated, assumed);
         self.is_replaced.then_some(CAUTIOUS)
     }
 }
 
 /// Returns whether a fifth of the bytes were repetitions, at less than a tenth of the assumed rate. A line with random
 /// loss carries that rate, and is what operators choose BBR for.
-fn overruns(before: Sending, after: Sending, time: Duration) -> bool {
+fn overruns(sent: u64, repeated: u64, assumed: u128) -> bool {
     const MIN_REPEATED: u64 = 4 << 10;
-    let sent = after.sent.saturating_sub(before.sent);
-    let repeated = after.repeated.saturating_sub(before.repeated);
-    let assumed = u128::from(after.pacing_rate) * time.as_millis() / 1000;
     repeated >= MIN_REPEATED.max(sent / 5) && assumed / 10 > sent.into()
 }
 
@@ -80,12 +95,7 @@ impl Tcp {
         let _ = socket.set_nodelay(true);
         let _ = SockRef::from(&socket).set_tcp_notsent_lowat(NOT_SENT);
         let name = SockRef::from(&socket).tcp_congestion().ok();
-        let bbr = name.filter(|name| name.starts_with(b"bbr")).map(|name| Bbr {
-            name,
-            read_at: Instant::now(),
-            figures: Sending::default(),
-            is_replaced: false,
-        });
+        let bbr = name.filter(|it| it.starts_with(b"bbr")).map(|it| Bbr::new(it, Instant::now()));
         Self { socket, buffered: 0, bbr }
     }
 
@@ -157,12 +167,15 @@ mod tests {
 
     /// Sends 100 kB in each of 100 s, and repeats some in the first ten. Returns the changes with their times.
     fn changes(repeated: u64, pacing_rate: u64) -> Vec<String> {
-        let (start, figures) = (Instant::now(), Sending::default());
-        let mut bbr = Bbr { name: b"bbr".into(), read_at: start, figures, is_replaced: false };
+        let start = Instant::now();
+        let mut bbr = Bbr::new(b"bbr".into(), start);
         let change = |second: u64| {
             let (sent, repeated) = (100_000 * second, repeated * second.min(10));
             let now = start + Duration::from_secs(second);
-            let name = bbr.poll(|| Some(Sending { sent, repeated, pacing_rate }), now)?;
+            let name = bbr.poll(
+                || Some(Sending { sent, repeated, pacing_rate, ..Sending::default() }),
+                now,
+            )?;
             Some(format!("{second} {}", name.escape_ascii()))
         };
         (1..100).filter_map(change).collect()
@@ -173,5 +186,26 @@ mod tests {
         assert_eq!(changes(30_000, 50_000_000), ["1 reno", "61 bbr"]);
         assert!(changes(30_000, 300_000).is_empty(), "a lossy line");
         assert!(changes(5_000, 50_000_000).is_empty(), "a fast line");
+    }
+
+    #[test]
+    fn repetitions_after_the_end_of_a_transfer_keep_bbr() {
+        // A line of 20 Mbit/s loses 3 % for 3 s, and each loss is repeated after 1.5 round trips. Small writes go on.
+        for round_trip in [40_u64, 120, 600] {
+            let start = Instant::now();
+            let mut bbr = Bbr::new(b"bbr".into(), start);
+            for millis in (10..6000_u64).step_by(10) {
+                let new = |millis: u64| 2500 * millis.min(3000);
+                let repeated = new(millis.saturating_sub(round_trip * 3 / 2)) * 3 / 100;
+                let figures = Sending {
+                    sent: new(millis) + repeated,
+                    repeated,
+                    pacing_rate: 3_500_000,
+                    round_trip: Duration::from_millis(round_trip),
+                };
+                let change = bbr.poll(|| Some(figures), start + Duration::from_millis(millis));
+                assert_eq!(change, None, "after {millis} ms, with a round trip of {round_trip} ms");
+            }
+        }
     }
 }
