@@ -53,7 +53,10 @@ pub(super) fn cut_flows(
             .then_some(Ending::Block)
     };
     let deleted = conntrack.forget_and_end(moved, at, judge)?;
-    debug!(deleted, "deleted connections that policies no longer allow");
+    debug!(
+        deleted,
+        "deleted connections of moved addresses, and those that policies no longer allow"
+    );
     listed.into_inner().transpose().map(drop)
 }
 

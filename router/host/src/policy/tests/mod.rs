@@ -316,7 +316,7 @@ fn table_is_nearly_full_at_nine_tenths() {
 
 #[test]
 #[ignore = "needs root"]
-fn forgetting_an_ipv6_address_keeps_the_flows_of_others() {
+fn one_call_forgets_an_ipv6_address_and_ends_judged_flows_but_keeps_others() {
     alone(|| {
         shell(
             "ip link set lo up; for last in 1 2 3; do ip address add fd00::$last dev lo nodad; done",
