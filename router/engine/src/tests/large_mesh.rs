@@ -78,7 +78,7 @@ impl LargeMesh {
         self.command(on, |engine, now| call(|caller| engine.remove(caller, &request, now)));
     }
 
-    /// Describes the first nodes: the reachable nodes, and the links, those of neighbours with a star.
+    /// Describes the nodes that reach the fewest others: the reachable nodes, and the links, those of neighbours with a star.
     fn describe(&self) -> String {
         let describe = |SimulatedNode { engine, .. }: &SimulatedNode| {
             let reachable = engine.mesh.node.topology().reachable().count();
@@ -93,6 +93,8 @@ impl LargeMesh {
                 engine.mesh.connector.attempts()
             )
         };
-        self.living().take(100).map(describe).collect()
+        let mut nodes = Vec::from_iter(self.living());
+        nodes.sort_by_key(|node| node.engine.mesh.node.topology().reachable().count());
+        nodes.into_iter().take(100).map(describe).collect()
     }
 }
