@@ -1,4 +1,4 @@
-//! The paths that the operator does not want a node to use.
+//! The paths that a node must not use.
 
 use std::net::IpAddr;
 
@@ -24,6 +24,8 @@ pub struct Avoided {
     pub udp_only_to: Option<Vec<IpNet>>,
     /// Whether the present direct path is avoided. The tunnel and the kernel's paths go the same way.
     pub has_direct: bool,
+    /// Whether the control connection takes a relay or a stream. A reply would pass that off as a tunnel that works.
+    pub has_tunnel: bool,
 }
 
 impl Avoided {
@@ -32,7 +34,7 @@ impl Avoided {
         self.networks.iter().any(|network| network.contains(&ip.to_canonical()))
     }
 
-    /// Returns whether any path may be avoided.
+    /// Returns whether the settings exclude any path.
     pub fn has_limits(&self) -> bool {
         !self.networks.is_empty() || self.udp_only_to.is_some()
     }
@@ -50,6 +52,7 @@ impl Avoided {
     /// Returns whether a path is avoided. `source` returns the address from which the host sends to another.
     pub fn covers(&self, path: &Path, source: impl FnOnce(IpAddr) -> Option<IpAddr>) -> bool {
         match path {
+            Path::Tunnel if self.has_tunnel => true,
             _ if !self.has_limits() => false,
             Path::Direct(pair) => {
                 let remote = pair.remote.ip().to_canonical();

@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 
 use weft_crypto::{HEADER_LEN, Sealer, Suite, TAG_LEN};
 use weft_dataplane::{DataEvent, DropReason, Tables, Tunnel};
@@ -245,6 +245,36 @@ fn packets_use_the_control_connection_if_the_tables_say_so() {
     a.tables.store(Arc::new(Tables::new(full)));
     assert!(!a.dataplane.probe(name(1), &Path::Tunnel, 43, ProbeKind::Normal));
     assert_eq!(a.drops(DropReason::TunnelFull), 1);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn probes_of_an_avoided_tunnel_get_no_reply() {
+    let [a, b] = hosts_with(Workers::ByProcessor);
+    let receiver = b.dataplane.tunnel_receiver();
+    let (sender, replies) = mpsc::channel();
+    let into_b = Tunnel::new(move |packet| {
+        receiver.deliver(packet.to_vec());
+        true
+    });
+    let from_b = Tunnel::new(move |_| sender.send(()).is_ok());
+    let store = |index, host: &DataplaneHost, tunnel: &Tunnel, is_avoided| {
+        let mut tables = spec(index, [a.underlay, b.underlay]);
+        tables.peers[0].outer.avoided.has_tunnel = is_avoided;
+        tables.tunnels = vec![(tables.peers[0].name, tunnel.clone())];
+        host.tables.store(Arc::new(Tables::new(tables)));
+    };
+    store(0, &a, &into_b, false);
+    for (is_avoided, expected) in [(false, 1), (true, 0)] {
+        store(1, &b, &from_b, is_avoided);
+        b.events.lock().unwrap().clear();
+        assert!(a.dataplane.probe(name(1), &Path::Tunnel, 42, ProbeKind::Normal));
+        // The event follows the reply.
+        until("the probe arrives", || {
+            b.events.lock().unwrap().iter().any(|it| matches!(it, DataEvent::ProbeRequest { .. }))
+        });
+        assert_eq!(replies.try_iter().count(), expected, "avoided: {is_avoided}");
+    }
 }
 
 #[test]

@@ -27,7 +27,7 @@ impl Mesh {
         }
         // Through a distant listener, the packets for a neighbour would cross the uplink twice.
         let udp_only_to = (self.settings.tunnel == Transport::Tcp).then(|| host.lans.clone());
-        Avoided { networks, udp_only_to, has_direct: false }
+        Avoided { networks, udp_only_to, ..Avoided::default() }
     }
 
     fn avoided_with(&self, paths: &PeerPaths) -> Avoided {
@@ -37,7 +37,9 @@ impl Mesh {
     /// Returns the paths on which the probes of a peer get no reply.
     pub(crate) fn avoided(&self, peer: PeerName) -> Avoided {
         let paths = self.paths.get(peer).filter(|paths| !paths.is_last_resort());
-        paths.map(|paths| self.avoided_with(paths)).unwrap_or_default()
+        let has_tunnel =
+            matches!(self.paths.selected(peer), Some((Path::Relay(_) | Path::Stream(_), _)));
+        Avoided { has_tunnel, ..paths.map(|paths| self.avoided_with(paths)).unwrap_or_default() }
     }
 
     /// Returns whether a probe must not be sent. `source` returns the address from which the host sends to another.

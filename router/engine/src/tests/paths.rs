@@ -164,7 +164,7 @@ impl Mesh {
                         let arrives = match path {
                             Path::Kernel(KernelPath::Vxlan) => len <= network.vxlan,
                             Path::Kernel(route) => network.routes.contains(&route),
-                            _ => (network.data)(from, to),
+                            _ => (network.data)(from, to) && (network.data)(to, from),
                         };
                         if arrives {
                             self.engines[from].mesh.handle_probe_reply(peer, token, self.now);
@@ -213,9 +213,25 @@ impl Mesh {
         };
         if let Some(via) = via {
             let (sender, receiver, now) = (self.name(from), self.name(to), self.now);
+            let is_answered = match via {
+                Arrival::Direct(_) => (network.data)(to, from),
+                Arrival::Tunnel => self.answers_tunnel(network, to, from),
+                Arrival::Relay | Arrival::Stream(_) | Arrival::Kernel(_) => true,
+            };
             self.engines[to].mesh.handle_probe(sender, via, kind, now);
-            self.engines[from].mesh.handle_probe_reply(receiver, token, now);
+            if is_answered {
+                self.engines[from].mesh.handle_probe_reply(receiver, token, now);
+            }
         }
+    }
+
+    /// Returns whether a reply in the control connection is sent, and arrives.
+    fn answers_tunnel(&self, network: Network, from: usize, to: usize) -> bool {
+        !self.engines[from].mesh.avoided(self.name(to)).covers(&Path::Tunnel, |_| None)
+            && match self.path(from, to) {
+                Some(Path::Relay(route)) => self.relayed(network, [from, to], &route),
+                _ => (network.quic)(from, to),
+            }
     }
 
     fn relayed(&self, network: Network, [from, to]: [usize; 2], route: &RelayRoute) -> bool {
@@ -487,6 +503,23 @@ fn relay_is_used_only_without_a_tunnel() {
     // If that fails too, a relay is used again.
     let took = mesh.run_until(cut, "relayed path", |mesh| mesh.via(0, 1) == Some(2));
     assert!(took < Duration::from_secs(5), "{took:?}");
+}
+
+#[test]
+fn path_that_works_one_way_does_not_pass_for_a_tunnel() {
+    let mut mesh = Mesh::new(3, Transport::Auto);
+    mesh.run_for(WORKING, Duration::from_secs(10));
+    let passes = |from, to| (from, to) != (0, 1);
+    let one_way = Network { data: passes, quic: passes, ..WORKING };
+    // The first node has traffic, so it takes the relay before the second one misses a reply.
+    let (peer, now) = (mesh.name(1), mesh.now);
+    mesh.engines[0].mesh.handle_traffic([(peer, 100, false)].into_iter(), 0, now);
+    mesh.run_until(one_way, "relayed path", |mesh| mesh.via(0, 1) == Some(2));
+    assert!(mesh.is_direct(1, 0));
+    mesh.run_until(one_way, "relayed path back", |mesh| {
+        assert!(!mesh.is_tunnel(1, 0), "the replies take the relay");
+        mesh.via(1, 0) == Some(2)
+    });
 }
 
 #[test]

@@ -15,8 +15,8 @@
 //! ([`PeerPaths::kernel_path`]), and everything else takes the selected path. The peer answers their probes only if it
 //! trusts this node's network as well. Probes over plain routes arrive only within a subnet.
 //!
-//! **The control connection takes the same path as the packets.** So a tunnelled path cannot be probed while the peer
-//! is reached through relays or a stream.
+//! **The control connection takes the same path as the packets.** So while the peer is reached through relays or a
+//! stream, the tunnelled path is not probed, and the peer's probes of it get no reply.
 //!
 //! [`moves`] changes the addresses of the direct path.
 

@@ -221,6 +221,10 @@ impl LargeMesh {
         self.handle(at, Arriving::Report(Report::Probe(self.name(from), via, kind)));
         let passes = match via {
             Arrival::Direct(source) => self.underlay.passes(at, source, self.now),
+            Arrival::Tunnel => {
+                let avoided = self.hosts[at].engine.mesh.avoided(self.name(from));
+                !avoided.covers(&Path::Tunnel, |_| None) && self.travel_link(at, link).is_some()
+            }
             _ => true,
         };
         if let Some(waited) = self.underlay.carry(way, len, self.now)
