@@ -216,6 +216,9 @@ pub(crate) const CROWD_ANNOUNCE_DELAY: Duration = Duration::from_secs(4);
 /// The least delay before a new link is then published, except the first one.
 pub(crate) const CROWD_LINK_DELAY: Duration = Duration::from_secs(8);
 
+/// The time in which such a record then reaches nearly all nodes.
+pub(crate) const CROWD_SPREAD_TIME: Duration = CROWD_ANNOUNCE_DELAY.saturating_mul(2);
+
 /// The delay before a node chooses its parent again after links have changed.
 pub(crate) const PARENT_DELAY: Duration = Duration::from_millis(100);
 

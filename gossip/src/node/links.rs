@@ -1,6 +1,6 @@
 //! Decides when this node publishes its links.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use weft_crypto::PeerName;
 
@@ -15,8 +15,8 @@ use crate::{
 /// published within its own delay.
 #[derive(Debug)]
 pub(super) struct PublishedLinks {
-    /// The peers to which this node has published a working link.
-    working: BTreeSet<PeerName>,
+    /// The peers to which this node has published a working link, and since when.
+    working: BTreeMap<PeerName, Time>,
     /// The time of the last publication.
     published_at: Time,
     due: Option<Time>,
@@ -24,12 +24,12 @@ pub(super) struct PublishedLinks {
 
 impl PublishedLinks {
     pub(super) fn new(now: Time) -> Self {
-        Self { working: BTreeSet::new(), published_at: now, due: None }
+        Self { working: BTreeMap::new(), published_at: now, due: None }
     }
 
-    /// Returns whether the link to `peer` was published as working.
-    pub(super) fn is_working(&self, peer: PeerName) -> bool {
-        self.working.contains(&peer)
+    /// Returns the time since which the link to `peer` has been published as working.
+    pub(super) fn working_since(&self, peer: PeerName) -> Option<Time> {
+        self.working.get(&peer).copied()
     }
 
     /// Returns the delay before a new link is published in a mesh of that size. A node joins the mesh with its first link,
@@ -59,7 +59,8 @@ impl PublishedLinks {
     /// Records a publication.
     pub(super) fn published(&mut self, links: &[LinkView], now: Time) {
         let working = links.iter().filter(|link| link.state.is_established());
-        let working = working.map(|link| link.peer).collect();
+        let since = |peer| self.working_since(peer).unwrap_or(now);
+        let working = working.map(|link| (link.peer, since(link.peer))).collect();
         *self = Self { working, published_at: now, due: None };
     }
 }

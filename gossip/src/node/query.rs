@@ -12,8 +12,9 @@ use weft_diagnosis::few;
 
 use super::Node;
 use crate::{
-    Groups, Stats, Topology,
+    Groups, Stats, Time, Topology,
     ipam::{Ipam, LeaveProgress, OwnerView, RemovalView, RingRoute},
+    limits::CROWD_SPREAD_TIME,
     membership::{LinkState, LinkView, Member, NodeRecord},
 };
 
@@ -87,14 +88,18 @@ impl Node {
             .collect()
     }
 
-    /// Returns whether the link to `peer` is direct, and both ends have published it.
-    pub fn has_published_link(&self, peer: PeerName) -> bool {
+    /// Returns whether the link to `peer` is direct, and both ends have published it. In a crowded mesh, the record must
+    /// also have had the time to spread. Otherwise the loss of an older link could overtake it.
+    pub fn has_published_link(&self, peer: PeerName, now: Time) -> bool {
+        let has_spread = |since| !self.is_crowded(now) || since + CROWD_SPREAD_TIME <= now;
         let is_direct = |from, to| {
             self.topology
                 .link(from, to)
                 .is_some_and(|link| matches!(link.state, LinkState::Direct(_)))
         };
-        self.links.is_working(peer) && is_direct(self.name, peer) && is_direct(peer, self.name)
+        self.links.working_since(peer).is_some_and(has_spread)
+            && is_direct(self.name, peer)
+            && is_direct(peer, self.name)
     }
 
     /// Returns the number of direct links that `peer` reports. Relayed ones depend on these.

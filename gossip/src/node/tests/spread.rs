@@ -233,3 +233,23 @@ fn crowded_mesh_collects_records_about_nodes_but_no_objects() {
     mesh.pass(REPAIR);
     mesh.everyone("a", Some("1"));
 }
+
+#[test]
+fn new_link_in_a_crowded_mesh_counts_as_published_when_all_nodes_know_it() {
+    let mut mesh = sparse_mesh();
+    let (us, peer) = (mesh.nodes[0].name(), mesh.nodes[20].name());
+    let is_published = (0..30).any(|round| {
+        let groups = Groups::Joined([[224, 0, 1, round].into()].into());
+        mesh.nodes.iter_mut().for_each(|node| node.set_groups(groups.clone(), mesh.now));
+        mesh.pass(Duration::from_secs(1));
+        if round == 5 {
+            mesh.connect(0, 20);
+            for (at, other) in [(0, peer), (20, us)] {
+                mesh.nodes[at].handle_link_state(other, LinkState::Direct(0), mesh.now);
+            }
+        }
+        mesh.nodes[0].has_published_link(peer, mesh.now)
+    });
+    assert!(is_published && mesh.nodes[0].is_crowded(mesh.now));
+    assert!(mesh.nodes.iter().all(|node| node.topology().link(us, peer).is_some()));
+}

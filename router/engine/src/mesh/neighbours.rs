@@ -355,6 +355,10 @@ impl Mesh {
         self.update_lan(now);
         if has_news && self.neighbourhood.growth.until().is_none() {
             self.update_roles(now);
+            if self.node.is_crowded(now) {
+                // New links become detours with time alone.
+                self.neighbourhood.handle_links_changed();
+            }
         }
         let links: Vec<PeerName> = self.peers.iter().map(|(peer, _)| peer).collect();
         for peer in links {
@@ -404,8 +408,9 @@ impl Mesh {
         // Detours may begin only with links that this node keeps, and that the others know.
         let kept = self.peers.iter().filter(|(_, link)| link.purpose.ours).map(|(peer, _)| peer);
         let mut firm: BTreeSet<PeerName> =
-            kept.filter(|peer| self.node.has_published_link(*peer)).collect();
-        // A relayed link is no part of any route. So others need the link to its relay, even if only Pods opened that.
+            kept.filter(|peer| self.node.has_published_link(*peer, now)).collect();
+        // Routes consist of direct links. If a chosen neighbour is reached through a relay, the link to that relay holds
+        // the mesh together, even if only Pods opened it.
         let mut relays = BTreeSet::new();
         for (peer, _) in self.peers.iter().filter(|(peer, _)| hood.is_chosen(*peer)) {
             if let Some((Path::Relay(route), _)) = self.paths.selected(peer) {
