@@ -1,6 +1,8 @@
 //! Records the connections of this node's Pods, from connection tracking and from the log of denied packets. It changes nothing.
 
 mod names;
+#[cfg(test)]
+mod tests;
 mod tracker;
 mod vacated;
 
@@ -15,12 +17,12 @@ use ipnet::IpNet;
 use weft_desired::policy::PolicyState;
 use weft_flows::{Namespaces, Omission, Places, Record, Report, Saved};
 
-use crate::netfilter::conntrack::events;
+use crate::netfilter::conntrack::{Witness, events};
 use crate::netfilter::listener::Listener;
 use crate::netfilter::netlink::Netfilter;
 pub use names::Ends;
 use names::Names;
-use tracker::Tracker;
+use tracker::{Asking, Tracker};
 
 /// The time for which new flows gather. Most have their reply by then, so one look at each is enough.
 const GATHERING: Duration = Duration::from_millis(25);
@@ -102,7 +104,7 @@ impl Recorder {
                 std::thread::sleep(GATHERING);
             }
             let mut tracker = self.tracker();
-            tracker.round(&self.events, false);
+            tracker.round(&self.events, Asking::Due);
             let (has_missed, has_news) = (tracker.has_missed, tracker.record.has_news());
             drop(tracker);
             if (has_missed || listed.elapsed() >= LISTING_INTERVAL) && self.list() {
@@ -132,7 +134,7 @@ impl Recorder {
             let mut tracker = self.tracker();
             tracker.note_listed(flow, is_open);
             if last_round.elapsed() >= GATHERING {
-                tracker.round(&self.events, false);
+                tracker.round(&self.events, Asking::Due);
                 last_round = Instant::now();
             }
         });
@@ -146,10 +148,10 @@ impl Recorder {
         true
     }
 
-    /// Takes the names from a new state. This must come before the flows of Pods that have ended are deleted.
+    /// Takes the names from a new state. Earlier flows keep the names that they had.
     pub(crate) fn set_state(&self, state: Arc<PolicyState>, vacated: BTreeSet<IpAddr>) {
         let mut tracker = self.tracker();
-        tracker.round(&self.events, true);
+        tracker.round(&self.events, Asking::None);
         tracker.rename(Names::new(state, self.ranges.clone(), self.serves_dns), vacated);
     }
 
@@ -167,7 +169,7 @@ impl Recorder {
     pub fn report(&self, seconds: Option<u32>, namespaces: &Namespaces, places: &Places) -> Report {
         self.list();
         let mut tracker = self.tracker();
-        tracker.round(&self.events, true);
+        tracker.round(&self.events, Asking::All);
         tracker.stop_waiting(|address| places.nodes.contains_key(&address));
         let now = tracker.now();
         tracker.record.report(seconds, namespaces, places, now)
@@ -176,8 +178,14 @@ impl Recorder {
     /// Returns the record for the disk.
     pub fn saved(&self) -> Saved {
         let mut tracker = self.tracker();
-        tracker.round(&self.events, true);
+        tracker.round(&self.events, Asking::All);
         let now = tracker.now();
         tracker.record.save(now, unix_time())
+    }
+}
+
+impl Witness for Recorder {
+    fn take_last_look(&self) {
+        self.tracker().round(&self.events, Asking::All);
     }
 }

@@ -35,6 +35,15 @@ const MAX_DENIED: usize = 2048;
 /// The time in which the limit of the kernel's log allows a burst again.
 const LOG_PERIOD: Time = 5;
 
+/// The waiting connections about which a round asks the kernel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Asking {
+    Due,
+    All,
+    /// They only get their names.
+    None,
+}
+
 /// The knowledge about the outcome of a connection.
 #[derive(Debug)]
 enum Fate {
@@ -126,15 +135,16 @@ impl Tracker {
         self.has_missed |= why != Omission::Unlogged;
     }
 
-    /// Handles the new flows, and the waiting ones that are due. If `is_urgent`, all are due.
-    pub(super) fn round(&mut self, events: &Netfilter, is_urgent: bool) {
+    /// Handles the new flows, and the waiting ones.
+    pub(super) fn round(&mut self, events: &Netfilter, asking: Asking) {
         if self.names.is_none() {
             return;
         }
         let (now, mut waiting) = (Instant::now(), std::mem::take(&mut self.waiting));
         waiting.retain(|_, all| {
             all.retain_mut(|connection| {
-                !((is_urgent || connection.due <= now) && self.settle(connection, now))
+                asking == Asking::Due && connection.due > now
+                    || !self.settle(connection, now, asking != Asking::None)
             });
             !all.is_empty()
         });
@@ -146,7 +156,7 @@ impl Tracker {
                     let count = lookups.entry(connection.payer()).or_default();
                     *count += 1;
                     if *count <= MAX_LOOKUPS {
-                        self.follow(connection)
+                        self.follow(connection, true)
                     } else {
                         self.give_up(&connection)
                     }
@@ -164,7 +174,8 @@ impl Tracker {
             for address in [connection.ends.source, connection.ends.destination] {
                 self.vacated.note_listed(address, connection.time);
             }
-            self.follow(Connection { is_new: false, has_ended: !is_open, ..connection });
+            // The listing has just told whether it has a reply.
+            self.follow(Connection { is_new: false, has_ended: !is_open, ..connection }, false);
         }
     }
 
@@ -180,7 +191,7 @@ impl Tracker {
         let fate = Fate::Known(if is_denied { Outcome::Denied } else { Outcome::Answered }, denial);
         let Some(connection) = self.connection(ends, || fate) else { return };
         let is_new = is_denied && self.is_first_denial(&connection);
-        self.follow(Connection { is_new, ..connection });
+        self.follow(Connection { is_new, ..connection }, false);
     }
 
     fn is_first_denial(&mut self, Connection { ends, seen, time, .. }: &Connection) -> bool {
@@ -275,7 +286,7 @@ impl Tracker {
     }
 
     /// Records a connection, or lets it wait.
-    fn follow(&mut self, mut connection: Connection) {
+    fn follow(&mut self, mut connection: Connection, asks: bool) {
         let (payer, now) = (connection.payer(), connection.began);
         if let Some(rule) = self.names.as_ref().and_then(|names| names.dns_denial(&connection.ends))
         {
@@ -285,7 +296,7 @@ impl Tracker {
             }
             connection.fate = Fate::Known(Outcome::Denied, Some(rule));
         }
-        if self.settle(&mut connection, now) {
+        if self.settle(&mut connection, now, asks) {
             return;
         }
         let used = self.waiting.get(&payer).map_or(0, Vec::len);
@@ -294,7 +305,7 @@ impl Tracker {
             self.waiting.entry(payer).or_default().push(connection);
             self.waiting_count += 1;
         } else if matches!(connection.fate, Fate::Known(..)) {
-            self.settle(&mut connection, now + PATIENCE);
+            self.settle(&mut connection, now + PATIENCE, false);
         } else {
             self.give_up(&connection);
         }
@@ -307,11 +318,14 @@ impl Tracker {
     }
 
     /// Records a connection if all about it is known, or its time is over. Returns whether it has done so.
-    fn settle(&mut self, connection: &mut Connection, now: Instant) -> bool {
+    /// With `asks`, the kernel is first asked for a missing reply.
+    fn settle(&mut self, connection: &mut Connection, now: Instant, asks: bool) -> bool {
         let Connection { ends, seen, fate, is_new, has_ended, time, began, due } = connection;
         let is_late = now >= *began + PATIENCE;
-        *due = (now + now.saturating_duration_since(*began)).min(*began + PATIENCE);
-        if let Fate::Open(flow) = fate {
+        if asks {
+            *due = (now + now.saturating_duration_since(*began)).min(*began + PATIENCE);
+        }
+        if asks && let Fate::Open(flow) = fate {
             match flow.has_reply(&mut self.netlink) {
                 Some(true) => *fate = Fate::Known(Outcome::Answered, None),
                 Some(false) if !is_late => {}
@@ -362,7 +376,7 @@ impl Tracker {
             all.retain_mut(|connection| {
                 let is_done = matches!(connection.fate, Fate::Known(..))
                     && (is_final(connection.ends.source) || is_final(connection.ends.destination));
-                !(is_done && self.settle(connection, end))
+                !(is_done && self.settle(connection, end, false))
             });
         }
         self.waiting = waiting;

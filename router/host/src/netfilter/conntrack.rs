@@ -14,8 +14,10 @@ mod hold;
 mod index;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 use std::io;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use ipnet::IpNet;
 use tracing::debug;
@@ -224,6 +226,11 @@ pub(crate) enum Ending {
     Reverse,
 }
 
+/// A reader of flows, which must see them before they end.
+pub(crate) trait Witness: Debug + Send + Sync {
+    fn take_last_look(&self);
+}
+
 /// The kernel's connection tracking.
 #[derive(Debug, Default)]
 pub(crate) struct Conntrack {
@@ -233,9 +240,20 @@ pub(crate) struct Conntrack {
     /// Whether filters for IPv6 addresses select the right flows, once that was tested.
     filters_ipv6: Option<bool>,
     pub(crate) index: index::Index,
+    witness: Option<Arc<dyn Witness>>,
 }
 
 impl Conntrack {
+    pub(crate) fn new(witness: Option<Arc<dyn Witness>>) -> Self {
+        Self { witness, ..Self::default() }
+    }
+
+    /// Must come before each walk that may end flows. `at` are their addresses, if these are known.
+    fn begin_walk(&self, at: Option<&BTreeSet<IpAddr>>) {
+        debug!(?at, "walking through the tracked flows");
+        self.witness.iter().for_each(|witness| witness.take_last_look());
+    }
+
     /// Deletes the flows of the addresses in `moved`, and then ends others as [`Self::end`] does. If both need a listing, they
     /// share it.
     pub(crate) fn forget_and_end(
@@ -262,7 +280,7 @@ impl Conntrack {
         if !self.can_filter(addresses) {
             return false;
         }
-        debug!(?addresses, "walking through the tracked flows");
+        self.begin_walk(Some(addresses));
         let of = |address: &IpAddr| about(DELETE, ACK, *address, &[End::Source, End::Destination]);
         // Older kernels take the request for one about a single flow, and refuse it because the protocol
         // is missing.
@@ -293,7 +311,7 @@ impl Conntrack {
         if at.is_some_and(BTreeSet::is_empty) {
             return Ok(0);
         }
-        debug!(?at, "walking through the tracked flows");
+        self.begin_walk(at);
         let is_sparse = Usage::read().is_some_and(|usage| !usage.reaches(SPARSE));
         let requests: Vec<_> = match at {
             // Replies come from the destination. Kernels without filters list all flows.

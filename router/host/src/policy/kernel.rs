@@ -66,7 +66,15 @@ pub(super) struct Kernel {
 
 impl Kernel {
     pub(super) fn new(options: Options, log: bool) -> Self {
-        Self { options, log, may_have_stale_flows: true, is_first: true, ..Self::default() }
+        let conntrack = Conntrack::new(options.recorder.clone().map(|it| it as _));
+        Self {
+            options,
+            log,
+            conntrack,
+            may_have_stale_flows: true,
+            is_first: true,
+            ..Self::default()
+        }
     }
 
     /// Updates the tables to this state. The old rules stay in force until the new ones are, including those of an
