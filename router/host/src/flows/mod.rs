@@ -6,7 +6,7 @@ mod tests;
 mod tracker;
 mod vacated;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::BorrowedFd;
@@ -17,7 +17,8 @@ use ipnet::IpNet;
 use weft_desired::policy::PolicyState;
 use weft_flows::{Namespaces, Omission, Places, Record, Report, Saved};
 
-use crate::netfilter::conntrack::{Witness, events};
+use crate::netfilter::conntrack::Witness;
+use crate::netfilter::conntrack::events::{self, Scope};
 use crate::netfilter::listener::Listener;
 use crate::netfilter::netlink::Netfilter;
 pub use names::Ends;
@@ -45,8 +46,8 @@ pub struct Recorder {
     events: Netfilter,
     ranges: Arc<[IpNet]>,
     serves_dns: bool,
-    /// The socket for listings, and the earliest time of the next one.
-    listing: Mutex<(Netfilter, Instant)>,
+    /// The socket for listings, and the earliest time of the next one in each scope.
+    listing: Mutex<(Netfilter, BTreeMap<Scope, Instant>)>,
 }
 
 /// The handle of the thread that feeds a [`Recorder`]. Dropping it ends the thread.
@@ -76,7 +77,7 @@ impl Recorder {
             events: events::subscribe()?,
             ranges: ranges.into(),
             serves_dns,
-            listing: (Netfilter::default(), Instant::now()).into(),
+            listing: Mutex::default(),
         });
         let shared = recorder.clone();
         Ok((
@@ -105,9 +106,10 @@ impl Recorder {
             }
             let mut tracker = self.tracker();
             tracker.round(&self.events, Asking::Due);
-            let (has_missed, has_news) = (tracker.has_missed, tracker.record.has_news());
+            let (missed, has_news) = (tracker.missed, tracker.record.has_news());
             drop(tracker);
-            if (has_missed || listed.elapsed() >= LISTING_INTERVAL) && self.list() {
+            let scope = missed.max((listed.elapsed() >= LISTING_INTERVAL).then_some(Scope::All));
+            if scope.is_some_and(|scope| self.list(scope) && scope == Scope::All) {
                 listed = Instant::now();
             }
             if has_news && Instant::now() >= saving {
@@ -117,20 +119,22 @@ impl Recorder {
         }
     }
 
-    /// Goes through all tracked flows, unless that has just been done. Returns whether it has.
-    fn list(&self) -> bool {
+    /// Goes through the tracked flows, unless that has just been done. Returns whether it has.
+    fn list(&self, scope: Scope) -> bool {
         let Ok(mut listing) = self.listing.try_lock() else { return false };
         let ((netlink, earliest), start) = (&mut *listing, Instant::now());
         let mut tracker = self.tracker();
-        if start < *earliest || tracker.names.as_ref().is_none_or(Names::lacks_pods) {
+        if earliest.get(&scope).is_some_and(|it| start < *it)
+            || tracker.names.as_ref().is_none_or(Names::lacks_pods)
+        {
             return false;
         }
         let now = tracker.now();
         tracker.record.expire(now);
-        tracker.has_missed = false;
+        tracker.missed.take_if(|missed| *missed <= scope);
         drop(tracker);
         let mut last_round = start;
-        let result = events::list(netlink, |flow, is_open| {
+        let result = events::list(netlink, scope, |flow, is_open| {
             let mut tracker = self.tracker();
             tracker.note_listed(flow, is_open);
             if last_round.elapsed() >= GATHERING {
@@ -138,13 +142,13 @@ impl Recorder {
                 last_round = Instant::now();
             }
         });
-        if result.is_ok() {
+        if result.is_ok() && scope == Scope::All {
             self.tracker().end_listing(now);
         }
         if result.is_err() || !events::are_reported() {
             self.tracker().miss(Omission::Unreported, None);
         }
-        *earliest = Instant::now() + start.elapsed() * LISTING_REST;
+        earliest.insert(scope, Instant::now() + start.elapsed() * LISTING_REST);
         true
     }
 
@@ -167,7 +171,7 @@ impl Recorder {
 
     /// Returns the flows of the last seconds that have an end in one of these namespaces. It blocks.
     pub fn report(&self, seconds: Option<u32>, namespaces: &Namespaces, places: &Places) -> Report {
-        self.list();
+        self.list(Scope::All);
         let mut tracker = self.tracker();
         tracker.round(&self.events, Asking::All);
         tracker.stop_waiting(|address| places.nodes.contains_key(&address));

@@ -64,7 +64,7 @@ fn with_host(test: impl FnOnce(Host) + Send) {
             events: events::subscribe().unwrap(),
             ranges: [].into(),
             serves_dns: false,
-            listing: (Netfilter::default(), Instant::now()).into(),
+            listing: Mutex::default(),
         });
         let [pod, server] =
             [(POD, 0), SERVER].map(|(ip, port)| UdpSocket::bind((IpAddr::from(ip), port)).unwrap());
@@ -100,9 +100,35 @@ fn listed_flow_is_asked_about_only_in_the_next_round() {
             host.reply();
             host.recorder.tracker().note_listed(flow, is_open);
         };
-        events::list(&mut Netfilter::default(), note).unwrap();
+        events::list(&mut Netfilter::default(), Scope::All, note).unwrap();
         assert!(!host.knows_reply(), "a listing has asked for a flow again");
         host.recorder.tracker().round(&host.recorder.events, Asking::Due);
         assert!(host.knows_reply());
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn flood_is_followed_by_a_listing_of_answered_flows_which_delays_no_complete_one() {
+    with_host(|host| {
+        let missed = || host.recorder.tracker().missed;
+        host.recorder.tracker().missed = None;
+        for port in 1000..2000 {
+            host.pod.send_to(b"", (IpAddr::from(SERVER.0), port)).unwrap();
+            host.set_state();
+        }
+        host.ask();
+        host.set_state();
+        host.reply();
+        host.recorder.take_last_look();
+        assert_eq!((missed(), host.knows_reply()), (Some(Scope::Answered), false));
+        let mut count = 0;
+        events::list(&mut Netfilter::default(), Scope::Answered, |_, _| count += 1).unwrap();
+        assert_eq!(count, 1);
+        host.recorder.tracker().miss(Omission::Unreported, None);
+        assert!(host.recorder.list(Scope::Answered) && host.knows_reply());
+        assert_eq!(missed(), Some(Scope::All));
+        assert!(host.recorder.list(Scope::All));
+        assert_eq!(missed(), None);
     });
 }

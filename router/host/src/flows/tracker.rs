@@ -12,7 +12,8 @@ use weft_policy::nft::{LOG_BURST, Payload, TOTAL_LOG_BURST};
 
 use super::names::{Ends, Names};
 use super::vacated::Vacated;
-use crate::netfilter::conntrack::{FIRST_CLIENT_PORT, Flow, events};
+use crate::netfilter::conntrack::events::{self, Scope};
+use crate::netfilter::conntrack::{FIRST_CLIENT_PORT, Flow};
 use crate::netfilter::netlink::Netfilter;
 use crate::trace::is_probe;
 
@@ -85,8 +86,8 @@ pub(super) struct Tracker {
     pub(super) record: Record,
     /// `None` until the daemon knows its Pods.
     pub(super) names: Option<Names>,
-    /// Whether connections were missed that a listing can find.
-    pub(super) has_missed: bool,
+    /// The listing that can find the connections that were missed, if any were.
+    pub(super) missed: Option<Scope>,
     /// A moment, and its time on the record's clock.
     origin: (Instant, Time),
     netlink: Netfilter,
@@ -105,7 +106,7 @@ impl Tracker {
         Self {
             record,
             names: None,
-            has_missed: true,
+            missed: Some(Scope::All),
             origin: (Instant::now(), now),
             netlink: Netfilter::default(),
             waiting: BTreeMap::new(),
@@ -132,7 +133,12 @@ impl Tracker {
     /// Notes that connections are missing.
     pub(super) fn miss(&mut self, why: Omission, seen: Option<&Sighting>) {
         self.record.omit(why, seen, self.now());
-        self.has_missed |= why != Omission::Unlogged;
+        self.missed = self.missed.max(match why {
+            Omission::Unlogged => None,
+            // The unanswered ones would lack the room to wait once more.
+            Omission::Unjudged => Some(Scope::Answered),
+            _ => Some(Scope::All),
+        });
     }
 
     /// Handles the new flows, and the waiting ones.

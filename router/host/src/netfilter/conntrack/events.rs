@@ -37,9 +37,24 @@ pub(crate) fn next(events: &Netfilter) -> io::Result<Option<Flow>> {
     events.take(&mut [0; LENGTH]).map(real_flow)
 }
 
+/// The flows that a listing must have. Older kernels always list all.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Scope {
+    Answered,
+    All,
+}
+
 /// Passes each flow to `each`, and whether it is still open.
-pub(crate) fn list(netlink: &mut Netfilter, mut each: impl FnMut(Flow, bool)) -> io::Result<()> {
-    netlink.ask(&Request::new(Subsystem::Conntrack, GET, DUMP, 0, 0), |message| {
+pub(crate) fn list(
+    netlink: &mut Netfilter,
+    scope: Scope,
+    mut each: impl FnMut(Flow, bool),
+) -> io::Result<()> {
+    let mut request = Request::new(Subsystem::Conntrack, GET, DUMP, 0, 0);
+    if scope == Scope::Answered {
+        request = request.attribute(STATUS, &SEEN_REPLY.to_be_bytes());
+    }
+    netlink.ask(&request, |message| {
         let Some(flow) = real_flow(message) else { return };
         let state =
             find(message, PROTOINFO).and_then(|info| array(find(info, PROTOINFO_TCP)?, TCP_STATE));
