@@ -53,12 +53,12 @@ require_checkout() {
     done
 }
 
-# require_tools: installs what the steps need, or fails now instead of hours later.
+# require_tools [STEP]: installs what the steps need, or fails now instead of hours later. Also runs that step of scripts/test.
 require_tools() {
     local step
     require_root 'a release'
     require_programs go micromamba
-    for step in install capabilities apiserver build; do scripts/test --only "$step"; done
+    for step in install capabilities apiserver "$@"; do scripts/test --only "$step"; done
     scripts/package --arch all --tools
 }
 

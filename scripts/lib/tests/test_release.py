@@ -145,6 +145,14 @@ class Steps(unittest.TestCase):
         result = clone.release(NEW)
         self.assertEqual((result.returncode, result.steps), (0, ["date", "lint", "tag", "package", "record"]), result.stderr)
 
+    def test_tests_are_built_first_only_for_steps_that_boot_debian(self):
+        checkout = Checkout(WAITING)
+        checkout.commit("router/src/main.rs")
+        result = checkout.release(*(it for it in SKIP_MOST if it != "--skip=k*"), NEW, AT="kernels --update-docs", THEN="exit 1")
+        self.assertEqual(result.steps[-1], "kernels")
+        self.assertNotIn("test --only build", result.calls)
+        self.assertIn("test --only build", checkout.release("--skip=seeds-*", "--skip=bench-*", NEW).calls)
+
     def test_change_outdates_just_the_steps_that_read_the_file(self):
         benchmarks = {"bench-mesh", "bench-tcp"}
         tests = {"version", "advisories", "fixtures", "test", "unretried", *SEEDS, "long"}
