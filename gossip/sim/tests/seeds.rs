@@ -37,6 +37,12 @@ fn rare_histories_with_two_rings_keep_all_invariants() {
     }
 }
 
+/// The last free addresses are a ward's, and another node gets the one that it has passed to its trustee.
+#[test]
+fn rare_history_with_a_full_pool_serves_every_node() {
+    assert_eq!(play(1, &Options { seed: 507_124_462, ..Options::default() }), [""; 0]);
+}
+
 /// - 4000725, 4001017, 4003139: nodes keep late transfers, or records from another ring, after their origin's certificate is gone.
 /// - 4002186: a ring is merged into one whose nodes have just died, and new nodes arrive.
 #[test]

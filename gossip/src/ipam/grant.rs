@@ -204,10 +204,10 @@ impl Ipam {
         }
     }
 
-    /// Sends a request to `granter`, unless the same one is already open.
+    /// Sends a request to `granter`, unless the same one still waits there.
     pub(super) fn send_request(&mut self, granter: PeerName, pools: Vec<PoolRequest>) {
         self.name_trustee(granter);
-        if self.outgoing.open(granter, pools) {
+        if self.outgoing.open(granter, self.ledgers.len(granter), pools) {
             self.publish.request = true;
             self.dirty = true;
         }

@@ -22,6 +22,8 @@ pub(super) struct OutgoingRequest {
     current: Option<RangeRequest>,
     /// The number of the last request.
     seq: u64,
+    /// The number of transfers in the granter's ledger when the request was opened.
+    transfers: u32,
     /// The time at which to ask another node.
     retry_at: Time,
     /// The nodes that were asked in this round and did not answer in time.
@@ -72,12 +74,20 @@ impl OutgoingRequest {
         self.for_addresses().map(|_| self.retry_at)
     }
 
-    /// Opens a request to `granter`. Returns false if the same one is already open.
-    pub(super) fn open(&mut self, granter: PeerName, pools: Vec<PoolRequest>) -> bool {
+    /// Opens a request to `granter`, whose ledger has this many `transfers`. Returns false if the same one is already open
+    /// and cannot have been served. A ward may have served it with a grant to its trustee, and serves no number twice.
+    pub(super) fn open(
+        &mut self,
+        granter: PeerName,
+        transfers: u32,
+        pools: Vec<PoolRequest>,
+    ) -> bool {
         let granter = *granter.as_bytes();
-        if self.current().is_some_and(|open| open.granter == granter && open.pools == pools) {
+        let is_same = |open: &RangeRequest| open.granter == granter && open.pools == pools;
+        if self.current().is_some_and(is_same) && self.transfers == transfers {
             return false;
         }
+        self.transfers = transfers;
         self.seq = self.seq.wrapping_add(1);
         self.current = Some(RangeRequest { seq: self.seq, granter, pools });
         true

@@ -56,6 +56,8 @@ impl Ipam {
                 };
                 if !needs.iter().any(other) && self.needs().is_empty() {
                     self.outgoing.postpone(now + REQUEST_RETRY);
+                    let pools = self.outgoing.current().map(|request| request.pools.clone());
+                    self.send_request(granter, pools.unwrap_or_default());
                     return true;
                 }
                 self.specific.paused_until.insert(part, now + REQUEST_PAUSE);

@@ -103,6 +103,44 @@ fn trustee_does_not_return_to_a_ward_what_that_has_passed_on() {
 }
 
 #[test]
+fn ward_is_asked_again_if_its_trustee_has_used_what_it_passed_on() {
+    let mut world = World::founded(3, &["10.32.0.0/27"]);
+    world.hosts[2].ipam.set_ephemeral(true);
+    world.sync_among(&[0, 1]);
+    world.sync_among(&[0, 2]);
+    let fill = |world: &mut World, host: usize, key: &str| {
+        let free = world.hosts[host].ipam.free(0);
+        (0..free).for_each(|pod| _ = world.request_any(host, &format!("{key}{pod}")));
+    };
+    world.sync_all();
+    (0..2).for_each(|host| fill(&mut world, host, "first"));
+    let id = world.request_any(1, "a");
+    world.deliver(0, 1);
+    world.deliver(1, 2);
+    world.deliver(2, 0);
+    assert!(world.hosts[0].ipam.free(0) > 0, "the ward has passed addresses on");
+    fill(&mut world, 0, "second");
+    world.run(Duration::from_secs(10));
+    assert_eq!(world.got(1, id).len(), 1);
+}
+
+#[test]
+fn ward_is_asked_again_for_an_address_that_has_returned_to_it() {
+    let mut world = with_wards();
+    let wanted = format!("{}/32", first_address_of(&world, 2));
+    let id = world.request_specific(1, "a", &[&wanted]);
+    world.deliver(1, 2);
+    let own = world.request_specific(2, "b", &[&wanted]);
+    world.deliver(2, 0);
+    world.hosts[2].ipam.cancel(own);
+    world.deliver(0, 2);
+    assert_eq!(world.hosts[2].ipam.ledger_len(), 1);
+    world.deliver(2, 1);
+    world.run(Duration::from_secs(10));
+    assert_eq!(world.got(1, id).len(), 1);
+}
+
+#[test]
 fn invented_trustee_is_not_inherited() {
     let mut world = World::founded(2, &["10.32.0.0/21"]);
     world.hosts[1].ipam.set_ephemeral(true);
