@@ -15,6 +15,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use weft_crypto::PeerName;
+use weft_gossip::ipam::Ipam;
 use weft_gossip::{Candidates, Time};
 
 use super::neighbours::lan::SMALL_LAN;
@@ -105,6 +106,11 @@ impl Rejoin {
     }
 }
 
+/// Returns whether a node is still worth dialling, because it has neither left the mesh nor been removed.
+fn may_return(ipam: &Ipam, name: PeerName) -> bool {
+    !ipam.is_removed(name) && !ipam.is_gone(name)
+}
+
 impl Mesh {
     /// Updates the addresses that the connector may dial, and saves those of the peers if they have changed.
     pub(crate) fn update_candidates(&mut self, now: Time) {
@@ -127,9 +133,8 @@ impl Mesh {
             && topology.reachable().any(|peer| !self.may_be_in_lan(peer));
         let is_free = |address: &SocketAddr| self.paths.underlay.host.is_in_lan(address.ip());
         let Rejoin { restored, lost, sought, .. } = &mut self.rejoin;
-        let may_return = |name: &PeerName| !ipam.is_removed(*name) && !ipam.is_gone(*name);
-        restored.retain(|name, _| may_return(name));
-        lost.retain(|name, _| may_return(name));
+        restored.retain(|name, _| may_return(ipam, *name));
+        lost.retain(|name, _| may_return(ipam, *name));
         // These peers are not dialling at the same time, and Pods may be waiting.
         let urgent = restored.keys().copied().chain(hood.urgent()).collect();
         let restored = restored.iter().flat_map(|(name, all)| all.iter().map(move |at| (name, at)));
@@ -187,8 +192,9 @@ impl Mesh {
             return;
         }
         let is_missed = |name: &PeerName| {
-            let may_return = !ipam.is_removed(*name) && !ipam.is_gone(*name);
-            may_return && !topology.is_reachable(*name) && !rejoin.lost.contains_key(name)
+            may_return(ipam, *name)
+                && !topology.is_reachable(*name)
+                && !rejoin.lost.contains_key(name)
         };
         let mut missed: Vec<PeerName> =
             topology.nodes().map(|(name, _)| name).filter(is_missed).collect();
@@ -234,9 +240,7 @@ impl Mesh {
         let is_near =
             |at: &BTreeSet<SocketAddr>| at.iter().any(|it| self.network().is_in_lan(it.ip()));
         let ipam = self.node.ipam();
-        let is_missing = |peer: PeerName| {
-            !peers.contains_key(&peer) && !ipam.is_removed(peer) && !ipam.is_gone(peer)
-        };
+        let is_missing = |peer: PeerName| !peers.contains_key(&peer) && may_return(ipam, peer);
         let missing =
             self.rejoin.saved.iter().filter(|(peer, at)| is_missing(**peer) && is_near(at));
         let missing: Addresses =
