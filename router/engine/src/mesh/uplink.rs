@@ -79,8 +79,8 @@ impl Underlay {
         self.complete(node, peer, seen, guesses)
     }
 
-    /// Adds the named addresses to those at which a peer was seen. If this host's uplinks lead to none of the latter, also adds
-    /// up to `guesses` of the peer's own addresses, even private ones.
+    /// Adds the named addresses to those at which a peer was seen. If none of the latter has a family that works here, also
+    /// adds up to `guesses` of the peer's own addresses, even private ones.
     fn complete(
         &self,
         node: &Node,
@@ -88,10 +88,18 @@ impl Underlay {
         mut all: BTreeSet<SocketAddr>,
         guesses: usize,
     ) -> BTreeSet<SocketAddr> {
-        let is_routed = |it: &&SocketAddr| self.host.has_uplink_for(self.translated(**it).ip());
-        if !all.iter().any(|it| is_routed(&it)) {
-            let own = node.announced_addresses(peer).iter().filter(is_routed);
-            all.extend(own.filter(|it| !self.host.has_address(it.ip())).take(guesses));
+        let is_routed = |it: &SocketAddr| self.host.has_uplink_for(self.translated(*it).ip());
+        // A default route may lead nowhere, so a family is in doubt while the other nodes see this one only in the other.
+        let is_doubted = |it: &SocketAddr| {
+            let mut own = node.topology().sightings(node.name()).peekable();
+            own.peek().is_some() && own.all(|own| own.is_ipv4() != it.is_ipv4())
+        };
+        if !all.iter().any(|it| is_routed(it) && !is_doubted(it)) {
+            let mut own = node.announced_addresses(peer).to_vec();
+            own.retain(|it| is_routed(it) && !self.host.has_address(it.ip()));
+            // Further addresses in a doubted family help only if the peer was seen at none.
+            let is_seen = all.iter().any(is_routed);
+            all.extend(own.into_iter().filter(|it| !is_seen || !is_doubted(it)).take(guesses));
         }
         let used = node.topology().link(node.name(), peer).map(|link| link.address);
         all.retain(|address| Some(*address) == used || !self.host.would_leak(address.ip()));

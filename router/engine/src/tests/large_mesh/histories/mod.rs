@@ -10,7 +10,7 @@
 //!
 //! The rest of the kernel's part is left to the lab: there are no kernel paths or bystanders, and the only damage is a flush of the rules while no daemon
 //! runs. In a locked mesh, only the edge has limited rights. If Pods have both address families, the underlay has IPv4, IPv6, or
-//! both with an edge that lacks IPv6.
+//! both with an edge that lacks IPv6. Of the bystanders, only a default route for IPv6 remains, which leads to no node.
 
 mod explanations;
 mod journey;

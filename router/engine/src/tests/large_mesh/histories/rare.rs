@@ -43,6 +43,7 @@ fn edge_without_ipv6_does_not_depend_on_its_first_peer() {
         Step::Restart(EDGE, End::Crash),
     ];
     holds(mesh, &steps);
+    holds(Mesh { bystanders: Some(EDGE), ..mesh }, &steps);
 }
 
 #[test]

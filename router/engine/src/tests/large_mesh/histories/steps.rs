@@ -377,10 +377,12 @@ impl Simulation {
         let own = || uplinks.iter().map(|it| IpNet::from(address_on(host - 1, *it).ip()));
         let lans =
             lan.into_iter().flat_map(|lan| [false, true].map(|it| prefix(Network::Lan(lan), it)));
+        // A VPN has a default route, but leads to no node.
+        let vpn = (model.mesh.bystanders == Some(host)).then(|| "fd21:5::/64".parse().unwrap());
         let network = HostNetwork {
             addresses: own().map(|it| it.addr()).collect(),
             dialable: own().collect(),
-            uplink_networks: own().collect(),
+            uplink_networks: own().chain(vpn).collect(),
             networks: lans.chain(own()).collect(),
             uplinks: uplinks.iter().map(|it| u32::from(*it) + 1).collect(),
             ..HostNetwork::default()
