@@ -277,7 +277,11 @@ impl Watch {
         // Other gateways need a machine that they can ask.
         let lacks_witness =
             self.has_new_reply && self.target.is_none() && self.neighbours == Neighbours::Unknown;
-        let is_urgent = has_failed || lacks_witness || self.evidence == Evidence::Flapping;
+        // If neither a target nor a flow has ever had an answer, the network may have been down from the start.
+        let is_unseen =
+            !self.mute.is_empty() && self.proven.is_empty() && self.last_reply.is_none();
+        let is_urgent =
+            has_failed || lacks_witness || is_unseen || self.evidence == Evidence::Flapping;
         let regular = after(factor * if is_urgent { FAILED_PAUSE } else { IDLE_PAUSE });
         // A one-way stream never gets replies.
         let pause =

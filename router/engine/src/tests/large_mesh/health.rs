@@ -216,6 +216,21 @@ fn target_that_never_answers_is_reported_and_changes_nothing() {
 }
 
 #[test]
+fn metered_spare_soon_finds_a_target_that_it_has_missed_from_the_start() {
+    let mut site = Site::new(INTERNET, |settings| {
+        with_target(settings);
+        settings.metered = if settings.nickname == "h2" { Metered::Always } else { Metered::Never };
+    });
+    site.mesh.restart(2);
+    site.set_dead(2, true);
+    site.mesh.run(100);
+    assert!(site.problems(2).contains("so it is ignored"), "{}", site.problems(2));
+    site.set_dead(2, false);
+    site.mesh.run(60);
+    assert_eq!(site.problems(2), "");
+}
+
+#[test]
 fn sleeping_lan_is_no_problem_and_works_as_soon_as_a_machine_wakes() {
     let mut site = Site::new(LAN, |_| {});
     [1, 2].into_iter().for_each(|host| site.mesh.hosts[host].outside.is_asleep = true);
