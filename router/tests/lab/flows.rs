@@ -230,8 +230,8 @@ fn limited_member_sees_only_the_flows_of_its_namespaces() {
     }
 }
 
-/// Gives the address of a Pod with an open connection to another Pod. Between the two, h2 may restart.
-fn pass_on_address(name: &str, restarts: bool) {
+/// Gives the address of a Pod with an open connection to another Pod. h2 restarts after the turn of the named Pod.
+fn pass_on_address(name: &str, restart_after: Option<&str>) {
     let lab = Lab::pair(name, &[]);
     let [db, near] = ["x/db", "x/near"].map(|name| Pod::new(&lab, 2, name));
     // Only a listing on h2 finds the old flows there. It also renews the age of this connection.
@@ -265,7 +265,7 @@ fn pass_on_address(name: &str, restarts: bool) {
                 "",
             );
         }
-        if name == "one" && restarts {
+        if restart_after == Some(name) {
             lab.settle(1);
             lab.ok(["kill", "2"]);
             lab.launch(2, &["h1"]);
@@ -279,12 +279,17 @@ fn pass_on_address(name: &str, restarts: bool) {
 
 #[test]
 fn successor_at_an_address_inherits_no_flow() {
-    pass_on_address("flowheir", false);
+    pass_on_address("flowheir", None);
 }
 
 #[test]
 fn successor_at_an_address_inherits_no_flow_across_a_restart() {
-    pass_on_address("flowheir2", true);
+    pass_on_address("flowheir2", Some("one"));
+}
+
+#[test]
+fn successor_at_an_address_inherits_no_flow_at_a_later_restart() {
+    pass_on_address("flowheir3", Some("two"));
 }
 
 #[test]

@@ -71,9 +71,10 @@ impl Recorder {
         serves_dns: bool,
         save: impl Fn(Saved) + Send + 'static,
     ) -> io::Result<(Arc<Self>, Recording)> {
+        let is_resuming = saved.is_some();
         let (record, now) = Record::open(saved, unix_time());
         let recorder = Arc::new(Self {
-            tracker: Tracker::new(record, now).into(),
+            tracker: Tracker::new(record, now, is_resuming).into(),
             events: events::subscribe()?,
             ranges: ranges.into(),
             serves_dns,

@@ -60,7 +60,7 @@ fn with_host(test: impl FnOnce(Host) + Send) {
             .unwrap();
         let (record, now) = Record::open(None, unix_time());
         let recorder = Arc::new(Recorder {
-            tracker: Tracker::new(record, now).into(),
+            tracker: Tracker::new(record, now, false).into(),
             events: events::subscribe().unwrap(),
             ranges: [].into(),
             serves_dns: false,

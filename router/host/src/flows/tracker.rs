@@ -61,6 +61,8 @@ struct Connection {
     is_new: bool,
     /// Whether it was listed after its end.
     has_ended: bool,
+    /// Whether it was listed while [`Tracker::is_resuming`] held.
+    is_inherited: bool,
     time: Time,
     /// The moments of the first look at it, and of the next.
     began: Instant,
@@ -95,6 +97,8 @@ pub(super) struct Tracker {
     waiting: BTreeMap<Payer, Vec<Connection>>,
     waiting_count: usize,
     vacated: Vacated,
+    /// Whether the record is that of an earlier daemon, and no listing is complete. [`Self::vacated`] lacks the Pods that ended before.
+    is_resuming: bool,
     /// Two generations of denied connections, whose repeated packets do not count, and the birth of the younger one.
     denied: ([BTreeSet<Ends>; 2], Time),
     /// The number of each source's logged packets in the present [`LOG_PERIOD`], and the start of that.
@@ -102,7 +106,7 @@ pub(super) struct Tracker {
 }
 
 impl Tracker {
-    pub(super) fn new(record: Record, now: Time) -> Self {
+    pub(super) fn new(record: Record, now: Time, is_resuming: bool) -> Self {
         Self {
             record,
             names: None,
@@ -112,6 +116,7 @@ impl Tracker {
             waiting: BTreeMap::new(),
             waiting_count: 0,
             vacated: Vacated::default(),
+            is_resuming,
             denied: Default::default(),
             logged: Default::default(),
         }
@@ -181,12 +186,14 @@ impl Tracker {
                 self.vacated.note_listed(address, connection.time);
             }
             // The listing has just told whether it has a reply.
-            self.follow(Connection { is_new: false, has_ended: !is_open, ..connection }, false);
+            let (has_ended, is_inherited) = (!is_open, self.is_resuming);
+            self.follow(Connection { is_new: false, has_ended, is_inherited, ..connection }, false);
         }
     }
 
     /// Handles the end of a complete listing, which has begun at `start`.
     pub(super) fn end_listing(&mut self, start: Time) {
+        self.is_resuming = false;
         // The connections of an earlier listing may still wait.
         self.vacated.forget_before(start.saturating_sub(LINGERING));
     }
@@ -285,6 +292,7 @@ impl Tracker {
             fate: fate(),
             is_new: true,
             has_ended: false,
+            is_inherited: false,
             time: self.now(),
             began: now,
             due: now,
@@ -326,7 +334,8 @@ impl Tracker {
     /// Records a connection if all about it is known, or its time is over. Returns whether it has done so.
     /// With `asks`, the kernel is first asked for a missing reply.
     fn settle(&mut self, connection: &mut Connection, now: Instant, asks: bool) -> bool {
-        let Connection { ends, seen, fate, is_new, has_ended, time, began, due } = connection;
+        let Connection { ends, seen, fate, is_new, has_ended, is_inherited, time, began, due } =
+            connection;
         let is_late = now >= *began + PATIENCE;
         if asks {
             *due = (now + now.saturating_duration_since(*began)).min(*began + PATIENCE);
@@ -357,6 +366,15 @@ impl Tracker {
         let (Fate::Known(outcome, rule), true) = (fate, is_named || is_late) else { return false };
         if ends.source_port.is_some_and(|port| is_probe((ends.source, port).into())) {
             return true;
+        }
+        // The earlier daemon has recorded its flows, so one that is missing may be that of an earlier owner.
+        if let [Some(seen), None] | [None, Some(seen)] = seen
+            && *is_inherited
+            && !*has_ended
+            && matches!(seen.other, Party::Pod(_))
+            && !self.record.knows(seen, *outcome)
+        {
+            self.vacated.add(seen.side.order(ends.source, ends.destination).1, *time);
         }
         // The flows of another node's Pod outlast it here, and its address may have a new owner. That node knows better.
         let may_be_stale = !*is_new
