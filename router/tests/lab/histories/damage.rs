@@ -1,7 +1,7 @@
 //! Does to a host what other software does, and waits for the repair.
 
 use weft_histories::world::Host;
-use weft_histories::{Damage, Harm};
+use weft_histories::{Damage, Exemption, Harm};
 
 use super::Outcome;
 use super::hosts::Hosts;
@@ -83,6 +83,9 @@ impl Hosts {
         let saved = self.lab.host_dir(host).join("nftables.conf").display().to_string();
         let [script, listing] = scripts(damage, &saved);
         let count = self.lab.shell(host, &format!("touch {saved}; {listing} | wc -l"));
+        if damage == Damage::SavedRules {
+            self.leave_out_plain_routes(host, &saved);
+        }
         self.lab.shell(host, &script);
         match damage {
             Damage::Firewall | Damage::Forwarding => self.on_twin(host, &script),
@@ -100,5 +103,14 @@ impl Hosts {
             self.on_twin(host, &format!("nft list ruleset > {saved}.twin"));
         }
         Ok(())
+    }
+
+    /// Removes the table of plain routes from a saved ruleset, if it names an interface that the host lacks.
+    fn leave_out_plain_routes(&self, host: Host, saved: &str) {
+        let missing =
+            format!("ip -o link | grep -q weft-route-end || grep weft-route-end {saved} || true");
+        if Exemption::SavedPlainRoutes.skips_if(!self.lab.shell(host, &missing).is_empty()) {
+            self.lab.shell(host, &format!("sed -i '/^table netdev weft_routes/,/^}}/d' {saved}"));
+        }
     }
 }

@@ -35,6 +35,8 @@ exemptions! {
     "another design could remove" {
         /// Other software loads Weft's rules of an earlier day, which admit what was allowed then.
         OutdatedRules,
+        /// A saved ruleset does not load while the interface that its plain routes name is missing.
+        SavedPlainRoutes,
         /// Other software deletes a single table or bypasses it, while that of the latches stays.
         EditedRules,
         /// Without nftables, a host that is not exposed admits a LAN, except to isolated Pods.
