@@ -106,8 +106,11 @@ impl Hosts {
                     .iter()
                     .any(|row| row.outcome == outcome && has_ends(row, flow, server, model))
                 {
+                    let rows = Vec::from_iter(list.flows.iter().map(|row| {
+                        format!("{} > {} {} {}", row.from, row.to, row.outcome, row.connections)
+                    }));
                     return Err(format!(
-                        "{flow:?} is not listed as {outcome}: {:?}",
+                        "{flow:?} is not listed as {outcome} in {rows:?}: {:?}",
                         list.coverage
                     ));
                 }
