@@ -32,7 +32,8 @@ impl<'a> Line<'a> {
 }
 
 /// Returns the lines of all rows. Where a Pod has seen a node that stood for another Pod, they name that Pod.
-pub(crate) fn undo_nat(rows: &[Row]) -> Vec<Line<'_>> {
+/// With `lacks_nodes`, some connections may have gone to nodes whose rows are missing.
+pub(crate) fn undo_nat(rows: &[Row], lacks_nodes: bool) -> Vec<Line<'_>> {
     let lines = rows.iter().map(|row| Line::new(row, row.key.rule.clone()));
     let (mut sent, mut received): (Vec<_>, Vec<_>) =
         lines.partition(|line| line.row.key.side == Side::Egress);
@@ -52,7 +53,7 @@ pub(crate) fn undo_nat(rows: &[Row]) -> Vec<Line<'_>> {
             let count = masqueraded.count.min(left);
             left -= count;
             // A partial count does not show whether the node has made connections of its own.
-            masqueraded.count -= if masqueraded.row.is_partial { 0 } else { count };
+            masqueraded.count -= if masqueraded.row.is_partial || lacks_nodes { 0 } else { count };
             renamed.extend((count > 0).then(|| Line {
                 from: line.from.clone(),
                 count,

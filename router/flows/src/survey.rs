@@ -151,7 +151,7 @@ impl Survey {
             names: pods.iter().map(|pod| pod.name.clone()).collect(),
             addresses: pods.iter().flat_map(|pod| &pod.addresses).copied().collect(),
         });
-        let flows = sum(undo_nat(&self.rows));
+        let flows = sum(undo_nat(&self.rows, !self.silent.is_empty()));
         FlowList { flows, workloads: workloads.collect(), coverage: self.coverage() }
     }
 }
