@@ -173,6 +173,9 @@ fn record_outlasts_restarts_and_names_its_gaps() {
     lab.launch(2, &["--record-flows", "off"]);
     let gaps = await_flows(&lab, 2, "", &[]).coverage.gaps;
     assert!(gaps.contains(&"h2: records no flows: record-flows is off".to_owned()), "{gaps:?}");
+
+    lab.weft_ok(2, &["member", "remove", "h1", "--force"], "");
+    await_text("h1: did not answer (it has left the mesh", || format!("{:?}", read(&lab, 2, "")));
 }
 
 #[test]

@@ -85,12 +85,10 @@ pub(super) async fn survey(
     since_s: Option<u32>,
 ) -> Result<Survey, ApiError> {
     let read = |node: &Components| {
-        let members = node
-            .engine
-            .gossip()
-            .members()
-            .into_iter()
-            .map(|member| (namespaces_of(node, member.name), member));
+        let gossip = node.engine.gossip();
+        let members = gossip.members().into_iter().map(|member| {
+            (namespaces_of(node, member.name), gossip.ipam().is_gone(member.name), member)
+        });
         let cluster = node.engine.policy.state().cluster.clone();
         (
             Survey::new(cluster, node.ranges.clone(), namespaces_of(node, node.name)),
@@ -99,7 +97,10 @@ pub(super) async fn survey(
     };
     let Json((mut survey, members)) = commands.read(read).await?;
     let deadline = Instant::now() + DEADLINE;
-    let questions = stream::iter(members).map(|(namespaces, member)| async move {
+    let questions = stream::iter(members).map(|(namespaces, is_gone, member)| async move {
+        if is_gone && !member.reachable {
+            return (namespaces, member, Err("it has left the mesh, with its record"));
+        }
         let report = timeout_at(deadline, ask(commands, &member, since_s)).await;
         (namespaces, member, report.unwrap_or(Err("timed out")))
     });
