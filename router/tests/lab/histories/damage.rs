@@ -107,9 +107,9 @@ impl Hosts {
 
     /// Removes the table of plain routes from a saved ruleset, if it names an interface that the host lacks.
     fn leave_out_plain_routes(&self, host: Host, saved: &str) {
-        let missing =
-            format!("ip -o link | grep -q weft-route-end || grep weft-route-end {saved} || true");
-        if Exemption::SavedPlainRoutes.skips_if(!self.lab.shell(host, &missing).is_empty()) {
+        let [is_named, exists] = [&format!("cat {saved}"), "ip -o link"]
+            .map(|script| self.lab.shell(host, script).contains("weft-route-end"));
+        if Exemption::SavedPlainRoutes.skips_if(is_named && !exists) {
             self.lab.shell(host, &format!("sed -i '/^table netdev weft_routes/,/^}}/d' {saved}"));
         }
     }
