@@ -89,7 +89,7 @@ impl Underlay {
         guesses: usize,
     ) -> BTreeSet<SocketAddr> {
         let is_routed = |it: &SocketAddr| self.host.has_uplink_for(self.translated(*it).ip());
-        // A default route may lead nowhere, so a family is in doubt while the other nodes see this one only in the other.
+        // A default route may lead nowhere. So IPv6 is in doubt while all neighbours see this node over IPv4, and vice versa.
         let is_doubted = |it: &SocketAddr| {
             let mut own = node.topology().sightings(node.name()).peekable();
             own.peek().is_some() && own.all(|own| own.is_ipv4() != it.is_ipv4())
@@ -97,7 +97,7 @@ impl Underlay {
         if !all.iter().any(|it| is_routed(it) && !is_doubted(it)) {
             let mut own = node.announced_addresses(peer).to_vec();
             own.retain(|it| is_routed(it) && !self.host.has_address(it.ip()));
-            // Further addresses in a doubted family help only if the peer was seen at none.
+            // If the peer was seen in the doubted family, more addresses of that family would not help.
             let is_seen = all.iter().any(is_routed);
             all.extend(own.into_iter().filter(|it| !is_seen || !is_doubted(it)).take(guesses));
         }
