@@ -37,6 +37,8 @@ pub struct Survey {
     /// The seconds that each node covers.
     covers: Vec<(String, u32)>,
     silent: BTreeSet<String>,
+    /// Whether a node has answered that it records nothing.
+    lacks_record: bool,
     /// The ends of sentences about gaps, each with the nodes for which it holds.
     gaps: BTreeMap<String, BTreeSet<String>>,
 }
@@ -61,6 +63,7 @@ impl Survey {
     pub fn add(&mut self, node: &str, nickname: &str, namespaces: &Namespaces, report: Report) {
         let is_short = |text: &String| text.len() <= MAX_TEXT;
         self.covers.extend(report.covers.map(|seconds| (nickname.to_owned(), seconds.min(DAY))));
+        self.lacks_record |= report.covers.is_none();
         let room = MAX_ROWS.min(MAX_SURVEYED - self.rows.len());
         let more = [
             (report.gaps.len() > MAX_GAPS, "has further gaps"),
@@ -151,7 +154,7 @@ impl Survey {
             names: pods.iter().map(|pod| pod.name.clone()).collect(),
             addresses: pods.iter().flat_map(|pod| &pod.addresses).copied().collect(),
         });
-        let flows = sum(undo_nat(&self.rows, !self.silent.is_empty()));
+        let flows = sum(undo_nat(&self.rows, self.lacks_record || !self.silent.is_empty()));
         FlowList { flows, workloads: workloads.collect(), coverage: self.coverage() }
     }
 }

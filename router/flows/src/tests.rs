@@ -162,17 +162,19 @@ fn node_stands_for_a_pod_only_where_it_has_masqueraded() {
 }
 
 #[test]
-fn connections_to_a_silent_node_hide_none_of_the_host() {
+fn connections_to_a_node_without_rows_hide_none_of_the_host() {
     let mut mesh = Mesh::new();
     // This one went to a replica on h3.
     let sent = Sighting { is_masqueraded: true, ..sighting(Side::Egress, WEB, DB, 80) };
     mesh.records[0].add(&sent, Answered, None, true, mesh.now);
     mesh.connect(H1, DB, 80, Answered);
-    let mut survey = mesh.survey();
-    survey.add_silent("h3", "unreachable");
+    let [mut silent, mut off] = [mesh.survey(), mesh.survey()];
+    silent.add_silent("h3", "unreachable");
+    off.add("h3", "h3", &None, Report::without_record("record-flows is off"));
     let all = ["shop/web", "node h1 (192.0.2.201)"]
         .map(|from| format!("{from} shop/db 80/tcp answered 1"));
-    assert_eq!(lines(&survey.list()), all);
+    assert_eq!(lines(&silent.list()), all);
+    assert_eq!(lines(&off.list()), all);
 }
 
 #[test]
