@@ -152,9 +152,21 @@ fn search(search: Search) {
     Promise::History.check(|| assert_eq!(faults, []));
 }
 
+/// The number of fixed histories that run at once. On two slow cores, the traffic of more leaves no time for their steps.
+const AT_ONCE: usize = 3;
+
+fn play_fixed(seeds: &[u64]) {
+    search(Search { seeds: seeds.into(), steps: FIXED_STEPS, jobs: AT_ONCE, shortening: 120 });
+}
+
 #[test]
 fn fixed_histories_hold() {
-    search(Search { seeds: FIXED_SEEDS.into(), steps: FIXED_STEPS, jobs: 5, shortening: 120 });
+    play_fixed(&FIXED_SEEDS[..AT_ONCE]);
+}
+
+#[test]
+fn other_fixed_histories_hold() {
+    play_fixed(&FIXED_SEEDS[AT_ONCE..]);
 }
 
 #[test]

@@ -258,7 +258,17 @@ fn assert_hold(seeds: impl IntoIterator<Item = u64>) {
 
 #[test]
 fn fixed_histories_hold() {
-    assert_hold((0..30).chain(RARE_SEEDS));
+    assert_hold(0..15);
+}
+
+#[test]
+fn seeds_from_15_hold() {
+    assert_hold(15..30);
+}
+
+#[test]
+fn rare_seeds_hold() {
+    assert_hold(RARE_SEEDS);
 }
 
 #[test]
