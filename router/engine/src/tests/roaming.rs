@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use weft_forwarding::{Arrival, Path, ProbeKind};
+
 use super::paths::{Mesh, Network, WORKING, initial_address};
 use super::*;
 use crate::link::virtual_address;
@@ -85,6 +87,29 @@ fn candidate_path_does_not_replace_a_working_direct_path() {
     mesh.run_for(WORKING, Duration::from_secs(10));
     assert_eq!(direct_address(&mesh, 0, 1), Some(initial_address(1)));
     assert!(mesh.is_direct(0, 1));
+}
+
+#[test]
+fn reply_from_before_a_failure_does_not_move_the_path() {
+    let mut mesh = Mesh::new(3, Transport::Auto);
+    mesh.run_for(WORKING, Duration::from_secs(5));
+    let (peer, second) = (mesh.name(1), SocketAddr::from(([203, 0, 113, 2], 6783)));
+    let now = mesh.now;
+    mesh.engines[0].mesh.handle_source_address(peer, second.into(), now);
+    for output in drain(&mut mesh.engines[0], &mut BTreeMap::new(), now) {
+        if let Output::Probe { token, .. } = output {
+            mesh.engines[0].mesh.handle_probe_reply(peer, token, now);
+        }
+    }
+    mesh.run_for(WORKING, Duration::from_millis(100));
+    let paths = mesh.engines[0].mesh.paths().get(peer).unwrap();
+    assert_eq!(paths.second_address(), Some(second));
+
+    let (now, via) = (mesh.now, Arrival::Direct(initial_address(1).into()));
+    mesh.engines[0].mesh.handle_probe(peer, via, ProbeKind::Urgent, now);
+    mesh.run_for(Network { data: |_, _| false, ..WORKING }, Duration::from_secs(2));
+    assert_eq!(direct_address(&mesh, 0, 1), Some(initial_address(1)));
+    assert_eq!(mesh.path(0, 1), Some(Path::Tunnel));
 }
 
 /// Creates three nodes. The link between the first two is relayed by the third.

@@ -253,6 +253,11 @@ impl Monitor {
         self.is_alive().then_some(self.changed)
     }
 
+    /// Returns the time since which the path has been suspected.
+    pub(super) fn suspected_since(&self) -> Option<Time> {
+        matches!(self.state, PathState::Suspect(_)).then_some(self.entered)
+    }
+
     /// Returns whether the path may not work: it is suspected or dead, or its first probe has had no reply for the time
     /// `timeout`.
     pub(crate) fn is_unreliable(&self, timeout: Duration, now: Time) -> bool {

@@ -481,6 +481,7 @@ impl PeerPaths {
     /// Adds and removes paths after a change.
     fn update(&mut self, now: Time) {
         self.update_resort(now);
+        self.share_suspicion(now);
         self.finish_validation(now);
         self.update_second_address(now);
         self.try_own_end(now);

@@ -268,6 +268,16 @@ impl PeerPaths {
             Some(MonitoredPath { validation, ..self.new_path(Path::Direct(pair), now) });
     }
 
+    /// Suspects the candidate path with the direct one, unless it has replied since. Both may have failed for the same reason.
+    pub(super) fn share_suspicion(&mut self, now: Time) {
+        if let Some(since) = self.direct().and_then(|it| it.monitor.suspected_since())
+            && let Some(candidate) = &mut self.candidate
+            && candidate.monitor.last_alive() < since
+        {
+            candidate.monitor.handle_suspicion(Suspicion::Hint, now);
+        }
+    }
+
     /// Replaces the direct path by the candidate path if that is better. Ends a validation that has expired.
     pub(super) fn finish_validation(&mut self, now: Time) {
         let direct_works =
