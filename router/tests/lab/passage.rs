@@ -92,6 +92,33 @@ fn protective_rules_cause_no_warning_and_are_not_overruled() {
 }
 
 #[test]
+fn drop_that_comes_while_weft_opens_the_firewall_is_not_overruled() {
+    let lab = Lab::up("overtake", 1);
+    let bin = lab.host_dir(1).join("bin").display().to_string();
+    // The operator's rule comes after the daemon has read the chain, and before it inserts its own.
+    let install = format!(
+        r#"mkdir -p {bin}; cat > {bin}/nft <<END
+#!/bin/sh
+test "\$*" = "-f -" || exec $(command -v nft) "\$@"
+script=\$(cat)
+case \$script in "insert rule ip filter FORWARD"*) iptables -I FORWARD -i weft -o weft -j DROP; esac
+printf '%s\n' "\$script" | $(command -v nft) -f -
+END
+chmod +x {bin}/nft"#
+    );
+    lab.shell(1, &install);
+    lab.launch(1, &["--ipalloc-init", "founder"]);
+    lab.pod(1, "a");
+    lab.shell(1, "iptables -P FORWARD DROP");
+    await_codes(&lab, 1, &["pods-blocked"]);
+    let wanted = "-P FORWARD DROP\n-A FORWARD -i weft -o weft -j DROP";
+    eventually("the operator's rules alone", PATIENCE, || {
+        let rules = lab.shell(1, "iptables -S FORWARD");
+        if rules.trim() == wanted { Ok(()) } else { Err(rules) }
+    });
+}
+
+#[test]
 fn closed_way_to_other_networks_does_not_stop_a_trace_between_pods() {
     let lab = Lab::up("traced", 1);
     lab.shell(1, "iptables -P FORWARD DROP");

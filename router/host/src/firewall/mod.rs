@@ -165,12 +165,14 @@ impl Firewall {
         // A change that failed may work now.
         if has_changed || is_due && (is_blocked || generation.is_none()) {
             match nft::chains(netlink, &self.bridge) {
-                Ok(chains) => self.nft = self.insert(Reading { chains, ..Reading::default() }),
+                Ok(chains) => {
+                    self.nft = self.insert(netlink, Reading { chains, ..Reading::default() })
+                }
                 Err(error) => warn!(%error, "cannot read the host's firewall"),
             }
         }
         if is_due {
-            let legacy = self.insert(legacy::read(&self.bridge));
+            let legacy = self.insert(netlink, legacy::read(&self.bridge));
             has_changed |= legacy != self.legacy;
             self.legacy = legacy;
         }
@@ -193,7 +195,7 @@ impl Firewall {
     }
 
     /// Inserts the missing rules.
-    fn insert(&self, mut reading: Reading) -> Reading {
+    fn insert(&self, netlink: &mut Netfilter, mut reading: Reading) -> Reading {
         let bridge = &self.bridge;
         for chain in reading.chains.iter().filter(|chain| chain.drops && !chain.allows_pods()) {
             // Weft's rule would come first, and so overrule the operator's. A conditional rule of the operator is
@@ -205,7 +207,15 @@ impl Firewall {
             }
             let place = &chain.place;
             match place.insert(bridge, BETWEEN_PODS) {
-                Ok(()) => info!(%place, "the host's firewall now lets packets between Pods pass"),
+                Ok(()) => {
+                    info!(%place, "the host's firewall now lets packets between Pods pass");
+                    // The operator's rule may have come since the reading, and would now be overruled.
+                    self.delete_own(netlink, |chain, rule| {
+                        chain.place == *place
+                            && (rule.from_bridge, rule.to_bridge) == BETWEEN_PODS
+                            && chain.rule_against_pods().is_some()
+                    });
+                }
                 Err(error) => {
                     let cause = format!(
                         "the host's firewall drops packets between Pods ({place}), and weft cannot change it ({error})"
@@ -227,10 +237,15 @@ impl Firewall {
 
     /// Deletes the rules that Weft inserted, including those of an earlier daemon.
     pub(super) fn restore(&self, netlink: &mut Netfilter) {
+        self.delete_own(netlink, |_, _| true);
+    }
+
+    /// Reads the chains, and deletes those of Weft's rules that `is_meant` selects.
+    fn delete_own(&self, netlink: &mut Netfilter, is_meant: impl Fn(&Chain, &Rule) -> bool) {
         let chains = nft::chains(netlink, &self.bridge).unwrap_or_default();
         for chain in chains.into_iter().chain(legacy::read(&self.bridge).chains) {
-            for rule in chain.rules.iter().filter(|rule| rule.is_own && rule.chain == chain.name())
-            {
+            let own = chain.rules.iter().filter(|rule| rule.is_own && rule.chain == chain.name());
+            for rule in own.filter(|rule| is_meant(&chain, rule)) {
                 if let Err(error) = chain.place.delete(rule, &self.bridge) {
                     warn!(%error, place = %chain.place, "cannot delete weft's rule from the host's firewall");
                 }
