@@ -27,13 +27,34 @@ const REMEMBERED: Duration = Duration::from_secs(600);
 const MAX_TESTS: usize = 256;
 const SOURCES: usize = 2;
 
+/// Whether it is the way through the mesh that is closed, with the warning.
+type Finding = (bool, Diagnosis);
+
+/// A probe could not be sent or followed, so nothing is known.
 #[derive(Debug)]
+struct Unprobed;
+
+#[derive(Debug, Default)]
 struct Test {
     /// The time of the last real connection.
     used: Option<Instant>,
     probed: Option<Instant>,
-    /// Whether it is the way through the mesh that is closed, with the warning.
-    finding: Option<(bool, Diagnosis)>,
+    finding: Option<Finding>,
+    /// The pause before the next attempt, if the last one had no result. It doubles, because some hosts never allow probes.
+    retry: Option<Duration>,
+}
+
+impl Test {
+    fn is_due(&self, now: Instant) -> bool {
+        let pause = self.retry.unwrap_or(VALIDITY[usize::from(self.finding.is_some())]);
+        self.probed.is_none_or(|time| now >= time + pause)
+    }
+
+    fn note_result(&mut self, result: Result<Option<Finding>, Unprobed>, now: Instant) {
+        let pause = self.retry.map_or(READING_INTERVAL, |last| VALIDITY[0].min(2 * last));
+        self.retry = result.is_err().then_some(pause);
+        (self.probed, self.finding) = (Some(now), result.unwrap_or_default());
+    }
 }
 
 /// The tests, by their connections without a source port.
@@ -68,7 +89,7 @@ impl NodePorts {
             let (&oldest, _) = used.min_by_key(|(_, test)| (test.finding.is_some(), test.used))?;
             self.tests.remove(&oldest);
         }
-        Some(self.tests.entry(tuple).or_insert(Test { used: None, probed: None, finding: None }))
+        Some(self.tests.entry(tuple).or_default())
     }
 
     fn may_differ(&self) -> bool {
@@ -115,15 +136,12 @@ impl NodePorts {
         if !self.may_differ() {
             self.tests.clear();
         }
-        let is_due = |test: &Test| {
-            test.probed
-                .is_none_or(|time| time.elapsed() >= VALIDITY[usize::from(test.finding.is_some())])
-        };
-        let due = self.tests.iter_mut().filter(|(_, test)| is_due(test));
+        let now = Instant::now();
+        let due = self.tests.iter_mut().filter(|(_, test)| test.is_due(now));
         if let Some((tuple, test)) =
             due.min_by_key(|(_, test)| (test.probed, test.finding.is_none(), test.used.is_none()))
         {
-            (test.probed, test.finding) = (Some(Instant::now()), compare(bridge, *tuple));
+            test.note_result(compare(bridge, *tuple), now);
         }
         [true, false].into_iter().filter_map(|is_closed| self.warning(is_closed)).collect()
     }
@@ -197,17 +215,19 @@ fn listeners() -> Vec<SocketAddr> {
         .collect()
 }
 
-/// Returns a [`Test::finding`] if exactly one of the two probes is dropped.
-fn compare(bridge: &str, tuple: Tuple) -> Option<(bool, Diagnosis)> {
+/// Returns a finding if exactly one of the two probes is dropped.
+fn compare(bridge: &str, tuple: Tuple) -> Result<Option<Finding>, Unprobed> {
     let (from, port) =
         (tuple.source.ip(), format!("{}/{}", tuple.destination.port(), tuple.protocol));
-    let direct = Entry::from_outside(from)?;
-    let Entry::Interface { name: card, .. } = &direct else { return None };
-    let follow = |entry: &Entry| Some(Culprit::of(Watch::once(bridge, tuple, entry).ok()??));
+    let direct = Entry::from_outside(from).ok_or(Unprobed)?;
+    let Entry::Interface { name: card, .. } = &direct else { return Ok(None) };
+    let follow = |entry: &Entry| {
+        Watch::once(bridge, tuple, entry).ok().flatten().map(Culprit::of).ok_or(Unprobed)
+    };
     let (is_closed, culprit) = match (follow(&Entry::from_link(bridge, from))?, follow(&direct)?) {
         (Some(culprit), None) => (true, culprit),
         (None, Some(culprit)) => (false, culprit),
-        _ => return None,
+        _ => return Ok(None),
     };
     let (fate, [closed, open]) =
         if is_closed { ("do not reach", [bridge, card]) } else { ("reach", [card, bridge]) };
@@ -215,17 +235,31 @@ fn compare(bridge: &str, tuple: Tuple) -> Option<(bool, Diagnosis)> {
         "the Pods of the node {from} {fate} port {port} of this host, because they arrive on {bridge}, and its firewall closes \
          the port on {closed} ({culprit}) but not on {open}"
     );
-    let fix =
-        culprit.owner_or_legacy("INPUT", from.is_ipv6())?.decide_for_node(bridge, tuple, is_closed);
+    let Some(owner) = culprit.owner_or_legacy("INPUT", from.is_ipv6()) else { return Ok(None) };
+    let fix = owner.decide_for_node(bridge, tuple, is_closed);
     let diagnosis = Diagnosis::new(cause)
         .advise("write the rules for other nodes by source instead of by interface")
         .fix(fix);
-    Some((is_closed, diagnosis))
+    Ok(Some((is_closed, diagnosis)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn failed_probe_does_not_count_as_an_open_port() {
+        let (mut test, start) = (Test::default(), Instant::now());
+        let mut attempts = Vec::new();
+        for second in 0..4000 {
+            let now = start + Duration::from_secs(second);
+            if test.is_due(now) {
+                attempts.push(second);
+                test.note_result(if second < 30 { Err(Unprobed) } else { Ok(None) }, now);
+            }
+        }
+        assert_eq!(attempts, [0, 5, 15, 35, 3635]);
+    }
 
     #[test]
     fn port_scan_leaves_room_for_later_tests() {
