@@ -91,7 +91,11 @@ impl PeerPaths {
             Stage::Trial => self.relay().is_none(),
             Stage::Relayed => !self.relay().is_some_and(MonitoredPath::is_alive),
         };
+        // A very lossy path counts as failed from time to time. That does not show that the relay is no better.
+        let is_interrupted =
+            stage == Stage::Trial && !self.direct().is_some_and(MonitoredPath::is_alive);
         let hold = match next {
+            _ if is_interrupted => hold,
             _ if is_undecided => Duration::ZERO,
             Stage::Trial if now.since(since) > hold + HOLDS[1] => Duration::ZERO,
             Stage::Trial => hold,
@@ -99,6 +103,7 @@ impl PeerPaths {
             Stage::Direct | Stage::Relayed => (2 * hold).clamp(HOLDS[0], HOLDS[1]),
         };
         let retry_at = match stage {
+            Stage::Trial if is_interrupted => now,
             Stage::Trial => now + hold.max(HOLDS[0]),
             Stage::Relayed if is_undecided => now,
             Stage::Direct | Stage::Relayed => self.bypass.retry_at,

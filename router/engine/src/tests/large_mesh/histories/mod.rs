@@ -38,7 +38,7 @@ use super::*;
 const SETTLING: Duration = Duration::from_secs(90);
 
 /// Seeds whose histories contain something rare.
-const RARE_SEEDS: [u64; 14] = [
+const RARE_SEEDS: [u64; 15] = [
     // A late probe arrives in a stream that was given up.
     6458,
     // The route around a lossy link needs two relays.
@@ -67,6 +67,8 @@ const RARE_SEEDS: [u64; 14] = [
     724_187_357_318,
     // A relay leaves the lossy link to its last neighbour, for a route that begins with a session.
     41_588_026_690,
+    // A lossy link counts as failed for a moment, while it is compared with a relay.
+    369_420_254_243,
 ];
 
 type Outcome<T = ()> = Result<T, (Fault, String)>;
