@@ -13,6 +13,7 @@ use tracing::trace;
 use weft_crypto::{Epochs, ReceiverIndices, Role};
 use weft_dataplane::{PeerTraffic, Tunnel};
 use weft_engine::{CloseCode, LinkId};
+use weft_forwarding::Pair;
 
 use super::frame::{self, FrameError, FrameType, MAX_FRAME, Throttle};
 use super::handshake::{Admitted, application_code, error_code};
@@ -45,6 +46,8 @@ pub(in crate::daemon) struct Link {
     pub(in crate::daemon) size_used: Arc<AtomicBool>,
     /// The traffic of Pods with the peer.
     pub(in crate::daemon) traffic: Arc<PeerTraffic>,
+    /// The ends of the direct path. They outlast the engine's link, which ends before the connection is closed.
+    pub(super) direct: Option<Pair>,
 }
 
 impl Link {
@@ -74,7 +77,7 @@ impl Link {
         ));
         tokio::spawn(read(id, recv, connection.clone(), shared.clone(), gossip_enabled.clone()));
         let (size_used, traffic) = Default::default();
-        Self { connection, queue, gossip_enabled, epochs, tunnel, size_used, traffic }
+        Self { connection, queue, gossip_enabled, epochs, tunnel, size_used, traffic, direct: None }
     }
 
     pub(super) fn send(&self, kind: FrameType, bytes: Bytes, counters: &Counters) {
@@ -231,6 +234,7 @@ fn describe(error: &FrameError) -> String {
         Some(CloseCode::Shutdown) => "the peer stopped".into(),
         Some(CloseCode::Duplicate) => "the peer has a better connection to this node".into(),
         Some(CloseCode::Forgotten) => "the peer's operator closed the connection".into(),
+        Some(CloseCode::Revoked) => "the membership of this node was revoked".into(),
         Some(CloseCode::Expired) => "the peer could not renew the session keys".into(),
         Some(CloseCode::Limit) => "the peer has reached its --conn-limit".into(),
         Some(CloseCode::Silent) => "the packets of this node did not reach the peer".into(),

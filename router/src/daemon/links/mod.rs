@@ -31,7 +31,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ipnet::IpNet;
@@ -319,6 +319,7 @@ impl ControlLinks {
     /// Closes a link without an event.
     pub(super) fn close(&mut self, id: LinkId, code: CloseCode) {
         if let Some(link) = self.links.remove(&id) {
+            self.paths.set_closing(canonical(link.remote()), link.direct, Instant::now());
             link.close(code);
         }
     }
@@ -333,7 +334,7 @@ impl ControlLinks {
     /// have no link yet, and are reached through relays. `streams` are those of the peers, whether or not they are their paths.
     /// All other streams are closed. Returns those of `streams` that have ended.
     pub(super) fn set_paths<'a>(
-        &self,
+        &mut self,
         linked: impl Iterator<
             Item = (PeerName, LinkId, Option<(&'a Path, usize)>, Option<&'a PeerPaths>),
         >,
@@ -343,7 +344,11 @@ impl ControlLinks {
         let relayed = relayed.map(|peer| (virtual_address(peer), *peer)).collect();
         let (mut routes, mut remotes) = (Routes { relayed, ..Routes::default() }, BTreeMap::new());
         for (peer, id, path, paths) in linked {
-            let Some(link) = self.links.get(&id) else { continue };
+            let Some(link) = self.links.get_mut(&id) else { continue };
+            link.direct = match path {
+                Some((Path::Direct(pair), _)) => Some(*pair),
+                _ => None,
+            };
             remotes.insert(peer, link.remote());
             let remote = canonical(link.remote());
             if let Some((Path::Relay(_), _)) = path {

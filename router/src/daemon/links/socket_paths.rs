@@ -4,14 +4,18 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
+use std::time::{Duration, Instant};
 
 use weft_crypto::PeerName;
 use weft_dataplane::PathSize;
-use weft_engine::stream_address;
+use weft_engine::{is_virtual, stream_address};
 use weft_forwarding::{Local, Pair, StreamId};
 
 /// The maximum number of relayed datagrams that wait for the endpoint. Further ones are dropped, and QUIC retransmits.
 const QUEUE: usize = 256;
+
+/// The time for which a closed connection keeps its path, so that the peer learns of its end.
+const CLOSING_TIME: Duration = Duration::from_secs(1);
 
 /// The local address that QUIC sees for datagrams at the fresh port.
 pub(super) const FRESH_PORT: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
@@ -48,6 +52,8 @@ pub(super) struct SocketPaths {
     reverse: BTreeMap<SocketAddr, SocketAddr>,
     /// The addresses that are dialled from the fresh port.
     fresh: BTreeSet<SocketAddr>,
+    /// The last direct paths of closed connections with virtual addresses, each with the end of its use.
+    closing: BTreeMap<SocketAddr, (Pair, Instant)>,
     /// Each with its sender and the local address.
     pub(super) arrived: VecDeque<(SocketAddr, Option<IpAddr>, Vec<u8>)>,
     pub(super) waker: Option<Waker>,
@@ -64,7 +70,8 @@ impl SocketPaths {
     pub(super) fn pair_to(&self, remote: SocketAddr, source: Option<IpAddr>) -> Option<Pair> {
         let is_fresh = source.map_or(self.fresh.contains(&remote), |ip| ip == FRESH_PORT);
         let fresh = is_fresh.then_some(Pair { remote, local: Local::FreshPort });
-        self.routes.direct.get(&remote).copied().or(fresh)
+        let closing = self.closing.get(&remote).filter(|(_, until)| Instant::now() < *until);
+        self.routes.direct.get(&remote).copied().or(closing.map(|(pair, _)| *pair)).or(fresh)
     }
 
     /// Returns the local end by which a dial to an address leaves.
@@ -101,6 +108,15 @@ impl SharedPaths {
         paths.reverse.retain(|real, remote| real != remote);
         paths.fresh.retain(|remote| !routes.direct.contains_key(remote));
         paths.routes = routes;
+    }
+
+    /// Keeps the direct path of a connection that is being closed, if its address leads nowhere without a route.
+    pub(super) fn set_closing(&self, remote: SocketAddr, direct: Option<Pair>, now: Instant) {
+        let closing = &mut self.lock().closing;
+        closing.retain(|_, (_, until)| now < *until);
+        if let Some(pair) = direct.filter(|_| is_virtual(&remote)) {
+            closing.insert(remote, (pair, now + CLOSING_TIME));
+        }
     }
 
     /// Sets whether connections that this node dials to an address leave by the fresh port, until they are links.

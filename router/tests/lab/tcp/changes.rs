@@ -4,7 +4,9 @@ use weft_lab::namespace::{inside, run};
 
 use super::{LISTENING, ONLY_HTTPS, sites};
 use crate::harness::{Background, Lab, PATIENCE, eventually};
+use crate::members::Locked;
 use crate::paths::{assert_answered, pings};
+use crate::waits::await_text;
 
 /// A TCP connection between the Pods `a` of two hosts, which sends all the time and is never opened again.
 struct Flow(
@@ -74,6 +76,26 @@ fn connection_outlasts_the_loss_and_the_return_of_udp() {
 }
 
 #[test]
+fn node_learns_why_a_link_ends_that_began_on_a_stream() {
+    let lab = sites("tcpclose", 2, &[2], ONLY_HTTPS);
+    lab.found(&LISTENING);
+    lab.launch(2, &["https://203.0.113.1"]);
+    lab.await_way([2, 1], "tcp", "direct");
+    lab.restrict(2, "accept");
+    lab.await_way([1, 2], "udp", "direct");
+    lab.await_streams(2, 0);
+
+    let mesh = Locked::of(lab, 2);
+    await_text("is a member", || mesh.lab.weft(2, &["log"]).stdout);
+    mesh.signed_on(1, &["revoke", "h2"], "");
+    let ending = eventually("the end of the link", PATIENCE, || {
+        let log = mesh.lab.log(2);
+        log.lines().find(|it| it.contains("peer disconnected")).map(str::to_owned).ok_or(log)
+    });
+    assert!(ending.contains("the membership of this node was revoked"), "{ending}");
+}
+
+#[test]
 fn second_listener_takes_over_and_a_stalled_stream_is_replaced() {
     let lab = sites("twolisten", 4, &[4], ONLY_HTTPS);
     lab.found(&LISTENING);
@@ -92,7 +114,7 @@ fn second_listener_takes_over_and_a_stalled_stream_is_replaced() {
     let during = pings(&lab, 4, "a", &far);
     flow.await_progress();
     lab.shell(dead, "nft 'table inet dead { chain in { type filter hook input priority -9; iifname eth0 drop; }; chain out { type filter hook output priority -9; oifname eth0 drop; }; }'");
-    crate::waits::await_text(&crate::paths::name(&lab, other), || {
+    await_text(&crate::paths::name(&lab, other), || {
         crate::paths::connection(&lab, 4, 3).map_or(String::new(), |row| row["via"].to_string())
     });
     flow.await_progress();
@@ -105,10 +127,7 @@ fn second_listener_takes_over_and_a_stalled_stream_is_replaced() {
     let during = pings(&lab, 4, "a", &far);
     flow.await_progress();
     lab.restrict(4, &format!("tcp sport {port} drop; {ONLY_HTTPS}"));
-    crate::waits::await_text(
-        &format!("stalled stream url=\"https://203.0.113.{other}:443"),
-        || lab.log(4),
-    );
+    await_text(&format!("stalled stream url=\"https://203.0.113.{other}:443"), || lab.log(4));
     flow.await_progress();
     assert_answered(during);
 }
@@ -127,7 +146,7 @@ fn stream_on_a_full_shaped_line_leaves_bbr_and_queues_little() {
     let shaper = "qdisc add dev h2 root tbf rate 500kbit burst 16k latency 200ms";
     run(inside(&lab.switch(), "tc").args(shaper.split(' ')), "").expect("tc works");
     let _pings = lab.podspawn(1, "a", &["ping", "-q", "-i", "0.02", "-s", "2000", &far]);
-    crate::waits::await_text("reno", stream);
+    await_text("reno", stream);
 
     let figure = |name| {
         let text = stream();

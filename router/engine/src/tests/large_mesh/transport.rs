@@ -30,6 +30,8 @@ pub(super) struct Connection {
     name: PeerName,
     /// The address of the other end when the connection began.
     remote: SocketAddr,
+    /// The direct path that was selected when the connections were last checked.
+    direct: Option<Path>,
     /// The time at which the last frame arrives at the other end.
     last: Time,
     /// The last time at which packets got through in both directions.
@@ -169,6 +171,13 @@ impl LargeMesh {
             Output::Neighbour { link, wanted } => self.send(at, link, Frame::Neighbour(wanted)),
             Output::Punch { link } => self.send(at, link, Frame::Punch),
             Output::Close { link, code } => {
+                // The engine has forgotten the path, but the daemon keeps a direct one for this frame.
+                if let Some(connection) = self.hosts[at].connections.get_mut(&link)
+                    && is_virtual(&connection.remote)
+                    && let Some(Path::Direct(pair)) = connection.direct
+                {
+                    connection.remote = pair.remote;
+                }
                 self.send(at, link, Frame::Closed(Some(code)));
                 self.hosts[at].connections.remove(&link);
             }
@@ -280,6 +289,10 @@ impl LargeMesh {
     pub(super) fn check_connections(&mut self, at: usize) {
         let now = self.now;
         let SimulatedNode { engine, connections, .. } = &mut self.hosts[at];
+        for it in connections.values_mut() {
+            let selected = engine.mesh.paths().selected(it.name).map(|(path, _)| path.clone());
+            it.direct = selected.filter(|path| matches!(path, Path::Direct(_)));
+        }
         let has_path = |it: &Connection| engine.mesh.paths().is_established(it.name);
         connections
             .values_mut()
@@ -452,6 +465,7 @@ impl LargeMesh {
                 far,
                 name: self.name(far),
                 remote,
+                direct: None,
                 last,
                 heard: last,
                 unsent: Vec::new(),

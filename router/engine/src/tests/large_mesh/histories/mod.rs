@@ -38,7 +38,7 @@ use super::*;
 const SETTLING: Duration = Duration::from_secs(90);
 
 /// Seeds whose histories contain something rare.
-const RARE_SEEDS: [u64; 15] = [
+const RARE_SEEDS: [u64; 16] = [
     // A late probe arrives in a stream that was given up.
     6458,
     // The route around a lossy link needs two relays.
@@ -69,6 +69,8 @@ const RARE_SEEDS: [u64; 15] = [
     41_588_026_690,
     // A lossy link counts as failed for a moment, while it is compared with a relay.
     369_420_254_243,
+    // A full node closes a link that began on a stream, and needs it again at once.
+    933_361_262_230,
 ];
 
 type Outcome<T = ()> = Result<T, (Fault, String)>;
