@@ -204,3 +204,16 @@ fn stream_that_a_partner_has_reopened_outlasts_the_start_of_masquerading() {
     ];
     holds_for(&[Target::Device(1)], Mesh { partners: true, ..Mesh::default() }, steps);
 }
+
+#[test]
+fn successor_of_a_pod_answers_a_partner_that_has_kept_sending() {
+    let steps = vec![
+        Step::Join(0, Pod::on(EDGE)),
+        Step::Route(EDGE, Some(Mode::Keep)),
+        Step::Expose(EDGE, true),
+        Step::Detach(0),
+        Step::Route(EDGE, Some(Mode::Masquerade)),
+        Step::Move(0, Pod::on(3)),
+    ];
+    holds_for(&[Target::Device(1)], Mesh { partners: true, ..Mesh::default() }, steps);
+}

@@ -5,15 +5,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use socket2::{Socket, Type};
-use weft_histories::world::{HOSTS, Host, MACHINE, Network, group_of, lan_of, service_of};
+use weft_histories::world::{EDGE, HOSTS, Host, MACHINE, Network, group_of, lan_of, service_of};
 use weft_histories::{
     Change, Damage, Exemption, Fault, Flow, Limits, Model, Name, PodId, Sender, Source, Step,
     Target,
 };
+use weft_lab::namespace::run;
 use weft_netio::netns::Netns;
 
 use super::flows::{Client, GROUP_PORT, Message, PARTNER_PORT, PORT, PUBLISHED, Server};
@@ -321,6 +323,8 @@ impl Traffic {
         for (number, mut watched) in std::mem::take(&mut self.flows) {
             watched.limit(after.limits(watched.flow), self.tick);
             if has_partner(watched.flow, after) && watched.call.is_none() {
+                watched.may_answer_partner |=
+                    after.admits_device(watched.flow) && self.has_partner_called(watched.flow);
                 watched.call = Some(self.call(watched.flow));
             }
             let mut new = self.client(watched.flow, Type::DGRAM, watched.ends);
@@ -374,14 +378,28 @@ impl Traffic {
         has_renewed
     }
 
-    /// Opens a stream to a partner. The successor of a Pod uses the same port.
-    fn call(&self, flow: Flow) -> Client {
+    /// Returns the address from which a Pod talks with a partner. The successor of a Pod uses the same port.
+    fn caller(&self, flow: Flow) -> SocketAddr {
         let Sender::Pod(id) = flow.from else { unreachable!("only Pods have partners") };
         let partner = if let Target::Device(lan) = flow.to { lan + 1 } else { 0 };
-        let from =
-            (self.source(flow, Source::Own), FIXED_PORTS + u16::from_be_bytes([partner, id]));
+        (self.source(flow, Source::Own), FIXED_PORTS + u16::from_be_bytes([partner, id])).into()
+    }
+
+    /// Returns whether the gateway of LAN 1 tracks a stream that the partner has opened to that address. Holds do not count.
+    fn has_partner_called(&self, flow: Flow) -> bool {
+        let (ip, port) = (self.caller(flow).ip(), self.caller(flow).port());
+        let options = format!("-L -p udp --sport {PARTNER_PORT} --dport {port} --reply-src {ip}");
+        let list = || run(Command::new("conntrack").args(options.split(' ')), "");
+        self.machines.get(&Machine::Host(EDGE)).is_some_and(|(gateway, _)| {
+            let found = gateway.run(list).expect("the namespace exists");
+            !found.expect("conntrack lists the flows").is_empty()
+        })
+    }
+
+    /// Opens a stream to a partner.
+    fn call(&self, flow: Flow) -> Client {
         let to = (self.server(flow).ip(), PARTNER_PORT);
-        let open = || Client::open(Type::DGRAM, Some(from.into()), to.into());
+        let open = || Client::open(Type::DGRAM, Some(self.caller(flow)), to.into());
         self.machines[&flow.from.into()].0.run(open).expect("the namespace exists")
     }
 
