@@ -167,7 +167,7 @@ class Steps(unittest.TestCase):
             ("scripts/kube-lab scripts/lib/kube/flows.sh", clusters | {"test", "unretried"}),
             ("docs/reference/weft.toml", everything),
             ("router/src/main.rs", everything),
-            ("router/tests/lab/mesh.rs", tests | benchmarks),
+            ("router/tests/lab/mesh.rs", (tests - {"seeds-simulated"}) | benchmarks),
             ("scripts/lib/bench/tcp.py", benchmarks),
             ("scripts/lib/bench/lab.py", benchmarks | {"kernels"}),
         ):
