@@ -8,6 +8,7 @@ mod filter;
 mod interface;
 mod program;
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
@@ -24,7 +25,7 @@ use weft_policy::nft::{Port, Ruleset, pod_number};
 use changes::Changes;
 use interface::Interface;
 pub(crate) use program::BARE_WAY;
-use program::Latch;
+use program::{Latch, address_end};
 
 /// A program has at most 4,096 instructions, and needs two for each sender.
 const MAX_SENDERS: usize = 2000;
@@ -65,12 +66,24 @@ impl Latches {
                 || is_strict && !port.addresses.is_disjoint(&state.networks.exit_elsewhere)
         });
         // The nodes of these Pods do not filter their multicast, so each receiver must.
-        let all = state.cluster.mesh.iter().flat_map(|_| state.cluster.all_pods());
-        let confined =
-            all.filter(|pod| pod.is_confined()).filter_map(|pod| pod.mac.map(pod_number));
+        let confined = || {
+            let all = state.cluster.mesh.iter().flat_map(|_| state.cluster.all_pods());
+            all.filter(|pod| pod.is_confined())
+        };
+        let macs = confined().filter_map(|pod| pod.mac.map(pod_number));
         let refused =
-            BTreeSet::from_iter(senders.iter().copied().chain(confined).take(MAX_SENDERS));
-        let at_open_pods = (!refused.is_empty()).then(|| Latch::From(Arc::new(refused)));
+            Arc::new(BTreeSet::from_iter(senders.iter().copied().chain(macs).take(MAX_SENDERS)));
+        let at_open_pods = (!refused.is_empty()).then(|| Latch::From(refused.clone()));
+        // Nor do they filter their packets to the further addresses of a Pod.
+        let at_routers = LazyCell::new(|| {
+            let addresses = confined().flat_map(|pod| pod.addresses.iter().copied());
+            let ends = BTreeSet::from_iter(addresses.map(address_end));
+            match refused.len() + ends.len() {
+                0 => None,
+                1..=MAX_SENDERS => Some(Latch::FromAfar(refused.clone(), Arc::new(ends))),
+                _ => Some(Latch::All),
+            }
+        });
         let others = (!senders.is_empty()).then_some(Latch::From(senders));
         let mut before = std::mem::take(&mut self.interfaces);
         let is_first = before.is_empty();
@@ -87,8 +100,14 @@ impl Latches {
             let is_isolated = [Direction::Ingress, Direction::Egress]
                 .into_iter()
                 .any(|side| ruleset.restricts(port, side));
-            let leaving = is_isolated.then_some(Latch::All);
-            want(name, [arriving, leaving.or_else(|| at_open_pods.clone())], port.is_chained);
+            let leaving = if is_isolated {
+                Some(Latch::All)
+            } else if port.prefixes.is_empty() {
+                at_open_pods.clone()
+            } else {
+                at_routers.clone()
+            };
+            want(name, [arriving, leaving], port.is_chained);
         }
         for name in UPLINKS {
             want(name, [None, others.clone()], false);

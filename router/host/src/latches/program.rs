@@ -1,6 +1,7 @@
 //! The latches as programs of classic BPF, which need no capability besides `CAP_NET_ADMIN`.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use weft_layout::marks::PASSED;
@@ -13,6 +14,17 @@ pub(crate) const BARE_WAY: [u32; 2] = [0xf800_0000 | PASSED, 0x6000_0000];
 /// The numbers of some Pods, which are the ends of their MAC addresses.
 pub(super) type Senders = Arc<BTreeSet<u32>>;
 
+/// Returns the last four bytes of an address. Another sender that shares them merely pauses in a flush.
+pub(super) fn address_end(address: IpAddr) -> u32 {
+    match address {
+        IpAddr::V4(ip) => ip.to_bits(),
+        IpAddr::V6(ip) => {
+            let [.., a, b, c, d] = ip.octets();
+            u32::from_be_bytes([a, b, c, d])
+        }
+    }
+}
+
 /// The frames that a filter drops.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Latch {
@@ -20,6 +32,8 @@ pub(super) enum Latch {
     All,
     /// Those of them from these Pods.
     From(Senders),
+    /// The same, and those whose source address has one of these [ends](address_end). A routed frame has a host's MAC address.
+    FromAfar(Senders, Arc<BTreeSet<u32>>),
     /// Those from these Pods without any mark, or with a [bare way](BARE_WAY).
     ToHost(Senders),
     /// Those from another MAC address, which the other latches would not recognise.
@@ -33,11 +47,15 @@ const WORD: u16 = 0x20;
 const HALF: u16 = 0x28;
 const BYTE: u16 = 0x30;
 const AND: u16 = 0x54;
+const JUMP: u16 = 0x05;
 const EQUALS: u16 = 0x15;
 const HAS_BITS: u16 = 0x45;
 const LENGTH: Instruction = (0x80, 0, 0, 0);
 const MARK: Instruction = (WORD, 0, 0, 0xffff_f014);
 const SENDER: Instruction = (WORD, 0, 0, 8);
+/// The end of the source address in IPv6, or else in IPv4.
+const SOURCE_END: [Instruction; 5] =
+    [(HALF, 0, 0, 12), (EQUALS, 0, 2, 0x86dd), (WORD, 0, 0, 34), (JUMP, 0, 0, 1), (WORD, 0, 0, 26)];
 /// `TC_ACT_UNSPEC` leaves the frame to later filters.
 const CONTINUE: Instruction = (0x06, 0, 0, u32::MAX);
 const DROP: Instruction = (0x06, 0, 0, 2);
@@ -87,13 +105,17 @@ impl Latch {
             ]
             .concat()
         };
-        let drop_from = |senders: &Senders| {
-            let tests = senders.iter().flat_map(|number| [(EQUALS, 0, 1, *number), DROP]);
-            Vec::from_iter([SENDER].into_iter().chain(tests).chain([CONTINUE]))
+        let drop_any = |numbers: &BTreeSet<u32>| {
+            Vec::from_iter(numbers.iter().flat_map(|number| [(EQUALS, 0, 1, *number), DROP]))
         };
+        let drop_from = |senders| [vec![SENDER], drop_any(senders), vec![CONTINUE]].concat();
         match self {
             Self::All => [at_port(), vec![DROP]].concat(),
             Self::From(senders) => [at_port(), drop_from(senders)].concat(),
+            Self::FromAfar(senders, ends) => {
+                let (by_mac, by_address) = (drop_any(senders), drop_any(ends));
+                [&at_port()[..], &[SENDER], &by_mac, &SOURCE_END, &by_address, &[CONTINUE]].concat()
+            }
             Self::ToHost(senders) => {
                 [&pass_marked[..], &PASS_NEIGHBOURS, &drop_from(senders)].concat()
             }

@@ -203,6 +203,30 @@ fn open_pod_gets_no_broadcast_from_an_isolated_network_of_another_node_after_a_f
 }
 
 #[test]
+fn further_address_of_an_open_pod_gets_nothing_from_an_isolated_network_after_a_flush() {
+    let lab = Lab::pair("latchfurther", &DUAL_STACK);
+    let further = ["172.20.9.50", "fd20:9::50"];
+    let allowed = ["--allowed-addresses", "172.20.9.0/24", "--allowed-addresses", "fd20:9::/64"];
+    // Any published port gives a Pod a gateway.
+    lab.attach(1, "router", &[&allowed[..], &["--publish", "81:80"]].concat());
+    lab.attach(2, "far", &["--network", "back", "--publish", "81:80"]);
+    lab.attach(2, "open", &["--publish", "82:80"]);
+    let [router, far, open] =
+        [(1, "router"), (2, "far"), (2, "open")].map(|(host, pod)| lab.pod_namespace(host, pod));
+    shell(&router, "ip link set lo up");
+    for address in further {
+        shell(&router, &format!("ip address add {address} dev lo"));
+        lab.await_ping(2, "open", address);
+    }
+    lab.settle(1);
+    flush_for_good(&lab);
+    for (port, address) in (4000..).zip(further) {
+        Port::open(&open, port).reach(&Port::open(&router, port), address);
+        assert_latched(&lab, [&far, &router], address);
+    }
+}
+
+#[test]
 fn daemon_that_starts_after_a_flush_carries_nothing_of_an_isolated_pod() {
     let lab = Lab::pair("latchstart", &[]);
     lab.attach(1, "closed", &["--namespace", "x"]);
