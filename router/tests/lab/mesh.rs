@@ -47,7 +47,7 @@ fn nodes_with_one_target_each_form_a_full_mesh() {
 
 /// Checks the fields of `weft status --json` on which other programs rely.
 fn check_status(lab: &Lab, host: usize, own: &str) {
-    // Host 1 dials host 3 before that runs, and the two may connect in another way first.
+    // A dial to a host that starts late can still be open when the two nodes are connected.
     lab.await_status(host, "the end of all dials", |it| {
         it["router"]["connections"]["connecting"] == 0
     });
