@@ -201,6 +201,7 @@ impl Engine {
             self.policy.enforce(
                 self.pods.gateway(),
                 self.networks.state().clone(),
+                self.networks.further_prefixes(),
                 kubernetes.map(ApiMode::policy_set),
                 basis,
                 &self.mesh,

@@ -7,6 +7,8 @@
 
 use std::net::IpAddr;
 
+use ipnet::IpNet;
+
 use crate::{
     Cluster, Decision, Direction, MeshAddresses, Peer, Pod, PortMatch, Protocol, Reason, Rule,
     RulePort, RuleRef, Tier, TierAction, Verdict,
@@ -358,11 +360,19 @@ impl MeshAddresses {
         other: Endpoint<'_>,
         connection: &Connection<'_>,
     ) -> Option<Reason> {
-        if other.pod().is_some_and(|other| subject.shares_network(other)) {
+        let is_in = |end: Endpoint<'_>, prefix: IpNet| {
+            end.address(connection.family).is_some_and(|address| prefix.contains(&address))
+        };
+        let is_closed = direction == Direction::Egress
+            && subject.is_confined()
+            && self.further.iter().any(|it| is_in(connection.source, *it))
+            && self.closed_to_further().any(|it| is_in(other, it));
+        if !is_closed && other.pod().is_some_and(|other| subject.shares_network(other)) {
             return None;
         }
         let is_published = connection.state == FlowState::Translated && !subject.is_internal();
         let is_allowed = match direction {
+            _ if is_closed => false,
             _ if is_published => true,
             Direction::Ingress => {
                 !subject.is_confined() && !other.pod().is_some_and(Pod::is_confined)

@@ -55,6 +55,8 @@ pub struct MeshAddresses {
     pub ranges: Vec<IpNet>,
     /// The addresses of hosts in these ranges.
     pub hosts: BTreeSet<IpAddr>,
+    /// The further prefixes of all Pods.
+    pub further: BTreeSet<IpNet>,
     /// The networks of recent containers. Their chains stay, so that the next start changes only elements, which needs no `nft`.
     pub standby: Vec<Vec<Membership>>,
 }
@@ -64,6 +66,11 @@ impl MeshAddresses {
     pub(crate) fn groups(&self) -> impl Iterator<Item = IpNet> {
         let ipv4 = self.ranges.iter().filter(|range| range.addr().is_ipv4());
         ipv4.map(|range| range.broadcast().into()).chain(GROUPS)
+    }
+
+    /// Returns the destinations whose receivers know a confined sender only by its own addresses.
+    pub(crate) fn closed_to_further(&self) -> impl Iterator<Item = IpNet> {
+        self.groups().chain(self.further.iter().copied())
     }
 
     /// Returns the prefixes in which an address may be that of a Pod which this node does not know yet.

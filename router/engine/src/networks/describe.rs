@@ -1,5 +1,6 @@
 //! The networks and exits as operators see them: the rows of their lists.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -123,6 +124,12 @@ impl Networks {
     pub(crate) fn working_announcements(&self) -> impl Iterator<Item = (PeerName, Announcement)> {
         let offers = self.offers.values().flatten().filter(|it| it.is_allowed());
         offers.filter(|it| !it.announcement.is_down).map(|it| (it.node, it.announcement))
+    }
+
+    /// Returns the further prefixes of all Pods.
+    pub(crate) fn further_prefixes(&self) -> BTreeSet<IpNet> {
+        let all = self.working_announcements().map(|(_, announcement)| announcement);
+        all.filter(|it| matches!(it.behind, Behind::Pod(_))).map(|it| it.prefix).collect()
     }
 
     /// Returns this node's health as the gateway to an address of its networks, or else as an exit.

@@ -25,7 +25,7 @@ pub(super) mod parse;
 mod pods;
 mod tiers;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -169,6 +169,7 @@ impl Policy {
         &mut self,
         gateway: Gateway,
         networks: Arc<NetworkState>,
+        further: BTreeSet<IpNet>,
         policy_set: Option<&PolicySet>,
         basis: Basis,
         mesh: &crate::Mesh,
@@ -183,10 +184,12 @@ impl Policy {
         let has_confined = self.remote_pods.has_confined()
             || !standby.is_empty()
             || pods.iter().any(|it| it.is_confined());
-        let known =
-            self.mesh.take().filter(|it| it.standby == *standby && self.has_gateway(&gateway));
-        self.mesh = (has_confined || !tiers.is_empty())
-            .then(|| known.unwrap_or_else(|| self.mesh_addresses(node, &gateway.addresses)));
+        let known = self.mesh.take().filter(|it| {
+            it.standby == *standby && it.further == further && self.has_gateway(&gateway)
+        });
+        self.mesh = (has_confined || !tiers.is_empty()).then(|| {
+            known.unwrap_or_else(|| self.mesh_addresses(node, &gateway.addresses, further))
+        });
         tiers.mesh = self.mesh.clone().filter(|_| !tiers.is_empty());
         if !self.is_api_mode && tiers.names_nodes() {
             tiers.set_hosts(tiers::member_hosts(mesh, &gateway.addresses));

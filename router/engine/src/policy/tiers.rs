@@ -1,8 +1,10 @@
 //! The hosts that ClusterNetworkPolicies can name, and the check that all nodes enforce these policies.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use ipnet::IpNet;
 use weft_api::diagnosis::{Diagnosis, few};
 use weft_api::error::ErrorBody;
 use weft_crypto::PeerName;
@@ -15,11 +17,17 @@ use crate::errors::{conflict, not_ready};
 
 impl Policy {
     /// Returns the addresses of the mesh. `own` are those of this host.
-    pub(super) fn mesh_addresses(&self, node: &Node, own: &[IpAddr]) -> Arc<MeshAddresses> {
+    pub(super) fn mesh_addresses(
+        &self,
+        node: &Node,
+        own: &[IpAddr],
+        further: BTreeSet<IpNet>,
+    ) -> Arc<MeshAddresses> {
         let hosts = node.all_host_addresses().chain(own.iter().copied());
         Arc::new(MeshAddresses {
             ranges: self.ranges.clone(),
             hosts: hosts.collect(),
+            further,
             standby: self.own_pods.standby.clone(),
         })
     }
@@ -33,7 +41,7 @@ impl Policy {
     pub(crate) fn cluster_for_preview(&self, mesh: &Mesh) -> Cluster {
         let (mut cluster, own) = (self.ordered.cluster.clone(), &self.ordered.gateway.addresses);
         cluster.tiers.set_hosts(member_hosts(mesh, own));
-        cluster.tiers.mesh = Some(self.mesh_addresses(&mesh.node, own));
+        cluster.tiers.mesh = Some(self.mesh_addresses(&mesh.node, own, BTreeSet::new()));
         cluster
     }
 

@@ -127,7 +127,7 @@ impl Rules<'_> {
         let mut ruleset =
             Ruleset::recompile(selections, cluster, bridge, |pod| is_local(state, pod))
                 .with_gateway(bridge, ranges, &state.gateway, &external(state))
-                .with_prefixes(&state.ports)
+                .with_prefixes(&state.ports, cluster.mesh.as_deref())
                 .with_old_network(state.networks.old.as_ref().map_or(&[], |it| &it.ranges));
         add_transit(&mut ruleset, bridge, routers, *has_services);
         if !self.abilities.looks_up {

@@ -58,7 +58,7 @@ spec:
         Gateway { addresses: all("10.32.0.1 fd00:77::1"), exposed_to: all("192.168.1.0/24") };
     let mut policies = Ruleset::compile(&cluster, BRIDGE, |pod| pod.name == "db")
         .with_gateway(BRIDGE, &ranges(), &gateway, &BTreeSet::new())
-        .with_prefixes(&ports);
+        .with_prefixes(&ports, None);
     add_dns_port(&mut policies, &gateway.addresses);
     insta::assert_snapshot!(
         script([nft::ports(&ports), latch()]) + &policies.transaction_from(None).to_string()

@@ -13,7 +13,10 @@ use super::{
     Action, End, JUDGE, Key, Line, Match, OUTPUT, Port, Ruleset, Stage, TO_HOST, Table, Value,
     networks,
 };
-use crate::{Direction, Family};
+use crate::{Direction, Family, MeshAddresses};
+
+/// The chain for the packets from further prefixes of confined Pods.
+const FROM_CONFINED: &str = "from_confined_prefix";
 
 fn prefixes(ports: &BTreeMap<String, Port>) -> impl Iterator<Item = (&String, &Port, IpNet)> {
     ports
@@ -50,7 +53,12 @@ pub(super) fn allow(table: &mut Table, ports: &BTreeMap<String, Port>) {
 impl Ruleset {
     /// Applies the networks and policies of this node's Pods to their further prefixes.
     #[must_use]
-    pub fn with_prefixes(mut self, ports: &BTreeMap<String, Port>) -> Self {
+    pub fn with_prefixes(
+        mut self,
+        ports: &BTreeMap<String, Port>,
+        mesh: Option<&MeshAddresses>,
+    ) -> Self {
+        mesh.into_iter().for_each(|mesh| self.confine_prefixes(ports, mesh));
         // A connection that was cut must not be resumed from its other end.
         let untracked = |end, prefix| {
             Line::new(vec![Match::Untracked, Match::Prefix(end, prefix)], Action::Drop(UNTRACKED))
@@ -84,11 +92,28 @@ impl Ruleset {
         self
     }
 
+    /// Drops the packets from further prefixes of confined Pods that open Pods would take for those of an outside machine.
+    fn confine_prefixes(&mut self, ports: &BTreeMap<String, Port>, mesh: &MeshAddresses) {
+        let line = |end, prefix, action| Line::new(vec![Match::Prefix(end, prefix)], action);
+        let confined = prefixes(ports).filter(|(_, port, _)| self.confines(port));
+        let jumps =
+            Vec::from_iter(confined.map(|(.., prefix)| {
+                line(End::Source, prefix, Action::Jump(FROM_CONFINED.to_owned()))
+            }));
+        if !jumps.is_empty() {
+            let drop = |prefix| line(End::Destination, prefix, Action::Drop(networks::REASON.0));
+            self.append(FROM_CONFINED, mesh.closed_to_further().map(drop));
+            self.append(JUDGE, jumps);
+        }
+    }
+
     /// Returns whether a policy applies to the Pod at a port in a direction, or its networks confine it.
     pub fn restricts(&self, port: &Port, direction: Direction) -> bool {
-        let of_networks =
-            || self.jump_of(port, |family| networks::map_name(Direction::Egress, family));
-        self.jump_of(port, |family| map_name(direction, family)).or_else(of_networks).is_some()
+        self.jump_of(port, |family| map_name(direction, family)).is_some() || self.confines(port)
+    }
+
+    fn confines(&self, port: &Port) -> bool {
+        self.jump_of(port, |family| networks::map_name(Direction::Egress, family)).is_some()
     }
 
     /// Returns the jump that a map has for the Pod at a port.

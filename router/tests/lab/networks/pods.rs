@@ -1,5 +1,8 @@
 //! Pods with further addresses, or with several interfaces.
 
+use serde_json::json;
+
+use super::datagrams::Port;
 use super::{MASQUERADED, ask, assert_blocked, await_answer, serve, shell};
 use crate::harness::{DUAL_STACK, Lab, Promise};
 use crate::policies::policy;
@@ -60,6 +63,41 @@ fn pod_routes_the_prefix_that_it_is_allowed_and_no_other() {
     }
     lab.command(1, &format!("detach --netns /run/netns/{vpn}"));
     lab.await_routes(2, &[]);
+}
+
+#[test]
+fn pod_of_an_isolated_network_reaches_no_open_pod_from_a_further_address() {
+    let lab = Lab::pair("podconfined", &DUAL_STACK);
+    let attach = |host, name, number: u8, more: &[&str]| {
+        let further = [format!("172.20.{number}.50"), format!("fd20:{number}::50")];
+        lab.attach(host, name, &[&["--allowed-addresses", &further.join(",")], more].concat());
+        let pod = lab.pod_namespace(host, name);
+        let [v4, v6] = &further;
+        shell(&pod, &format!("ip address add {v4} dev eth0; ip address add {v6} dev eth0 nodad"));
+        (pod, further)
+    };
+    let confined = attach(1, "confined", 1, &["--network", "back"]);
+    let open = attach(1, "open", 2, &[]);
+    let mut numbers = 4000..;
+    for (host, name, number) in [(1, "near", 3), (2, "far", 4)] {
+        let (receiver, [v4, v6]) = attach(host, name, number, &[]);
+        for to in [&*v4, &*v6, "10.47.255.255", "ff02::1"] {
+            let (family, number) = (usize::from(to.contains(':')), numbers.next().unwrap());
+            let [allowed, denied] =
+                [&open, &confined].map(|(pod, further)| Port::at(pod, &further[family], number));
+            let (receiver, from) = (Port::open(&receiver, number), &confined.1[family]);
+            allowed.reach(&receiver, to);
+            lab.settle(1);
+            let packet = json!({"source": from, "destination": to, "port": number});
+            lab.assert_denied(1, &packet, || {
+                denied.send(to);
+                receiver.senders().contains(from)
+            });
+            let explain =
+                ["policy", "explain", "--from", from, "--to", to, "--port", "80", "--json"];
+            lab.await_json(1, &explain, "a denial", |it| it["verdict"] == "denied");
+        }
+    }
 }
 
 #[test]

@@ -141,7 +141,8 @@ fn unknown_address_of_the_mesh_does_not_get_past_a_rule_that_might_deny_it() {
     for (action, expected) in [("Deny", unknown), ("Pass", unknown), ("Accept", open)] {
         let mut cluster = base();
         let (ranges, hosts) = (vec!["10.0.0.0/24".parse().unwrap()], [[10, 0, 0, 8].into()].into());
-        cluster.tiers.mesh = Some(MeshAddresses { ranges, hosts, standby: Vec::new() }.into());
+        cluster.tiers.mesh =
+            Some(MeshAddresses { ranges, hosts, further: [].into(), standby: Vec::new() }.into());
         let rule = format!(
             "egress: [{{action: {action}, to: [{{namespaces: {{matchLabels: {{ns: z}}}}}}]}}]"
         );

@@ -25,6 +25,7 @@ pub(crate) fn arbitrary_cluster() -> impl Strategy<Value = Cluster> {
             let mesh = MeshAddresses {
                 ranges: ["10.0.0.0/24", "fd00::/64"].map(|it| it.parse().unwrap()).into(),
                 hosts: ["fd00::77".parse().unwrap()].into(),
+                further: [].into(),
                 standby: pods
                     .iter()
                     .take(1)

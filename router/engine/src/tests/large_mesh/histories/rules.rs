@@ -13,7 +13,7 @@ pub(super) fn allows(published: &Published, packet: Packet) -> bool {
     let Some(state) = &published.kernel.rules else { return false };
     let ruleset = published.ruleset.get_or_init(|| {
         Ruleset::compile(&state.cluster, BRIDGE, |pod| pod.node.as_ref() == Some(&state.node))
-            .with_prefixes(&state.ports)
+            .with_prefixes(&state.ports, state.cluster.mesh.as_deref())
     });
     let is_member = |port: &&nft::Port| port.addresses.contains(&packet.destination);
     let member = packet.group.and_then(|_| state.ports.values().find(is_member));
