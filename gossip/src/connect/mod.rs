@@ -141,7 +141,15 @@ struct Entry {
 #[derive(Debug)]
 struct Connected {
     address: SocketAddr,
+    /// The end of the direct path, if that has moved or was found later.
+    moved: Option<SocketAddr>,
     since: Time,
+}
+
+impl Connected {
+    fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        self.moved.into_iter().chain([self.address])
+    }
 }
 
 /// Decides which endpoints to dial, and when.
@@ -162,7 +170,7 @@ pub struct Connector {
     entries: BTreeMap<Endpoint, Entry>,
     connected: BTreeMap<PeerName, Connected>,
     /// The addresses of the connected peers.
-    connected_addresses: BTreeSet<SocketAddr>,
+    connected_addresses: BTreeMap<SocketAddr, PeerName>,
     /// The nodes that need no connection, and all their addresses.
     others: BTreeSet<PeerName>,
     other_addresses: BTreeSet<SocketAddr>,
@@ -185,7 +193,7 @@ impl Connector {
             targets: BTreeSet::new(),
             discovered: BTreeSet::new(),
             entries: BTreeMap::new(),
-            connected_addresses: BTreeSet::new(),
+            connected_addresses: BTreeMap::new(),
             connected: BTreeMap::new(),
             others: BTreeSet::new(),
             other_addresses: BTreeSet::new(),
@@ -259,7 +267,8 @@ impl Connector {
 
     /// Returns the node that was last found at a target.
     pub fn peer_at(&self, target: &str) -> Option<PeerName> {
-        self.entries.get(&Endpoint::Target(target.to_owned()))?.peer
+        let entry = self.entries.get(&Endpoint::Target(target.to_owned()))?;
+        entry.peer.or_else(|| self.connected_addresses.get(&entry.address?).copied())
     }
 
     /// Records the node of a target, which is then not dialled while that node is connected in any way.
@@ -323,7 +332,7 @@ impl Connector {
         now: Time,
     ) {
         self.due.take();
-        self.connected.insert(peer, Connected { address, since: now });
+        self.connected.insert(peer, Connected { address, moved: None, since: now });
         self.index_connected();
         for (endpoint, entry) in &mut self.entries {
             match endpoint {
@@ -343,6 +352,16 @@ impl Connector {
         }
     }
 
+    /// Handles a new address at which a connected peer answers. A dial to it would fail, because the replies would be taken for
+    /// those of the existing connection.
+    pub fn handle_moved(&mut self, peer: PeerName, address: SocketAddr) {
+        if let Some(connected) = self.connected.get_mut(&peer) {
+            connected.moved = Some(address);
+            self.due.take();
+            self.index_connected();
+        }
+    }
+
     /// Handles the loss of the last control connection to `peer`. Its endpoints are dialled again.
     pub fn handle_disconnected(&mut self, peer: PeerName, now: Time) {
         self.due.take();
@@ -351,7 +370,8 @@ impl Connector {
         let lived = now.since(was.since);
         let rng = &mut self.rng;
         for entry in self.entries.values_mut() {
-            let leads_there = entry.peer == Some(peer) || entry.address == Some(was.address);
+            let leads_there =
+                entry.peer == Some(peer) || was.addresses().any(|it| entry.address == Some(it));
             if leads_there && entry.state != AttemptState::Connecting {
                 entry.state = AttemptState::Retrying;
                 if lived > GOOD_LIFE {
@@ -489,7 +509,7 @@ impl Connector {
                 entry.peer.is_some_and(|peer| {
                     self.connected.contains_key(&peer) || self.others.contains(&peer)
                 }) || entry.address.is_some_and(|address| {
-                    self.connected_addresses.contains(&address)
+                    self.connected_addresses.contains_key(&address)
                         || self.other_addresses.contains(&address)
                 })
             }
@@ -497,7 +517,9 @@ impl Connector {
     }
 
     fn index_connected(&mut self) {
-        self.connected_addresses = self.connected.values().map(|it| it.address).collect();
+        let all = self.connected.iter();
+        let all = all.flat_map(|(peer, it)| it.addresses().map(|address| (address, *peer)));
+        self.connected_addresses = all.collect();
     }
 
     fn dialled(&self) -> Dialled {

@@ -70,6 +70,19 @@ fn connected_endpoints_are_neither_dialled_nor_listed() {
 }
 
 #[test]
+fn target_is_connected_while_a_peer_answers_at_its_address() {
+    let mut connector = connector(1, true);
+    connector.set_targets(targets(&["10.0.0.2:6783"]), NOW);
+    connector.handle_connected(peer(2), address(3), None, NOW);
+    assert_eq!(connector.poll_timeout(), Some(NOW));
+    connector.handle_moved(peer(2), address(2));
+    assert_eq!((connector.attempts(), connector.poll_timeout()), (Vec::new(), None));
+    assert_eq!(connector.peer_at("10.0.0.2:6783"), Some(peer(2)));
+    connector.handle_moved(peer(2), address(4));
+    assert_eq!(connector.poll_dial(NOW), Some(target("10.0.0.2:6783")));
+}
+
+#[test]
 fn discovered_targets_are_dialled_one_after_another() {
     let mut connector = connector(1, true);
     connector.set_targets(targets(&["given:6783"]), NOW);

@@ -5,6 +5,7 @@ use std::time::Instant;
 use serde_json::{Value, json};
 
 use crate::harness::{Lab, PATIENCE, Promise, eventually};
+use crate::paths::{await_path, name};
 
 #[test]
 fn nodes_with_one_target_each_form_a_full_mesh() {
@@ -45,12 +46,25 @@ fn nodes_with_one_target_each_form_a_full_mesh() {
     }
 }
 
+#[test]
+fn target_is_established_if_its_link_began_on_a_relay() {
+    let lab = Lab::up("latetarget", 3);
+    lab.ok(["cut", "1", "3"]);
+    lab.launch(2, &["--ipalloc-init", "founder"]);
+    lab.launch(1, &["h2"]);
+    lab.launch(3, &["h2"]);
+    await_path(&lab, [1, 3], "relay");
+    lab.ok(["heal"]);
+    await_path(&lab, [1, 3], "direct");
+    lab.ok(["weft", "1", "connect", "203.0.113.3"]);
+    let row = json!({"target": "203.0.113.3:6783", "state": "established", "peer": name(&lab, 3)});
+    lab.await_json(1, &["status", "targets", "--json"], "the new target", |rows| {
+        rows.as_array().is_some_and(|rows| rows.contains(&row))
+    });
+}
+
 /// Checks the fields of `weft status --json` on which other programs rely.
 fn check_status(lab: &Lab, host: usize, own: &str) {
-    // A dial to a host that starts late can still be open when the two nodes are connected.
-    lab.await_status(host, "the end of all dials", |it| {
-        it["router"]["connections"]["connecting"] == 0
-    });
     let status = lab.status(host).expect("the daemon answers");
     assert!(status["version"].is_string(), "{status}");
     assert_eq!(status["ready"], true, "{status}");

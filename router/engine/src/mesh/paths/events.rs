@@ -159,6 +159,7 @@ impl Mesh {
             PathEvent::Moved { before, pair: Pair { remote: address, local } } => {
                 let before = before.map(display);
                 info!(peer = label(), before, %address, ?local, "data path established at a new address");
+                self.connector.handle_moved(peer, address);
                 self.reconsider_neighbours();
                 // Other nodes may reach the peer at the new address too.
                 self.node.handle_address(peer, address, now);
