@@ -14,6 +14,7 @@ use weft_desired::networks::NodeRoutes;
 
 use super::advice::Culprit;
 use super::{Chain, legacy_program, nft};
+use crate::netfilter::compare::generation;
 use crate::netfilter::netlink::Netfilter;
 use crate::trace::{Entry, Watch};
 
@@ -62,16 +63,12 @@ impl Test {
 pub(crate) struct NodePorts {
     tests: BTreeMap<Tuple, Test>,
     chains: Vec<Chain>,
-    are_chains_known: bool,
+    /// The generation of the nftables ruleset at which the chains were read.
+    generation: Option<u32>,
     read: Option<Instant>,
 }
 
 impl NodePorts {
-    /// Notes that other software has changed its rules.
-    pub(crate) fn invalidate(&mut self) {
-        self.are_chains_known = false;
-    }
-
     /// Notes a real connection.
     pub(crate) fn note(&mut self, mut tuple: Tuple, nodes: &NodeRoutes) {
         tuple.source.set_port(0);
@@ -98,7 +95,9 @@ impl NodePorts {
     }
 
     fn read(&mut self, netlink: &mut Netfilter, bridge: &str, nodes: &NodeRoutes) {
-        if !self.are_chains_known
+        // The kernel's notifications about changes can be lost.
+        let generation = generation(netlink).ok().flatten();
+        if (generation.is_none() || generation != self.generation)
             && let Ok(mut chains) = nft::chains_at(netlink, bridge, &[nft::PREROUTING, nft::INPUT])
         {
             // kube-proxy rewrites its chains all the time.
@@ -109,7 +108,7 @@ impl NodePorts {
             if chains != self.chains {
                 self.tests.values_mut().for_each(|test| test.probed = None);
             }
-            (self.chains, self.are_chains_known) = (chains, true);
+            (self.chains, self.generation) = (chains, generation);
         }
         let listening = if self.may_differ() { listening(nodes) } else { BTreeSet::new() };
         self.tests.retain(|tuple, test| {

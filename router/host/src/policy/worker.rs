@@ -148,7 +148,6 @@ impl Worker {
                     Request::Note(Seen::Elsewhere(generation)) => {
                         self.kernel.store.skip(generation);
                         self.dropped.invalidate();
-                        self.node_ports.invalidate();
                     }
                     Request::Note(Seen::InTrace(generation)) => {
                         self.kernel.store.skip(generation);

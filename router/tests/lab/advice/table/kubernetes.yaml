@@ -105,3 +105,13 @@
   stage: cluster
   provoke: on 3 'enter 1; pod a; namespace both | weft policy apply -f -; healthy 3'; kubectl create namespace both
   follow: [{says: delete it on a member outside the cluster, host: 3, do: weft policy delete both}]
+
+# A reload of the host's rules also removes Weft's tables, in the same transaction.
+- code: node-firewall
+  text: do not reach port 10256/tcp
+  stage: cluster
+  provoke: |
+    background proxy socat TCP4-LISTEN:10256,fork /dev/null
+    nft 'flush ruleset; table inet own { chain in { type filter hook input priority 0; iif != eth0 tcp dport 10256 drop; }; }'
+  follow: [{run: 1}]
+  then: nft list table inet own | grep 'dport 10256 accept'
